@@ -1,13 +1,23 @@
 /*
  * The module's command that finds the streams with new entries, without reading them:
  *
- *   KW.STREAMS limit refresh_ms group consumer key id [key id ...]
+ *   KW.STREAMS limit refresh_ms group consumer key id [key id ...] [VERSIONS]
  *
  * An ID is a number, `$`, or `>` for the position of the group. The reply is a flat array, with the index and the
  * result of each stream that is not idle. For `$`, the result is the last ID. Otherwise, it is the number of new
  * entries, or one of the values below.
+ *
+ * With VERSIONS, a string with eight bytes for each stream follows. Two peeks return the same version only if the
+ * stream has not changed in between, and its group has delivered nothing.
+ *
+ * In a transaction, an ID of XREADGROUP can end with KW_PEEK_CONDITION and such a version in decimal. The command then
+ * returns nil, and delivers nothing, unless each of its streams still has its version.
  */
 #pragma once
+
+#define KW_PEEK_CONDITION "@KW.VERSION:"
+/* Reading after this ID returns nothing, but still gets the command's errors. */
+#define KW_PEEK_MAX_ID "18446744073709551615-0"
 
 enum { KW_PEEK_MAX_LIMIT = 1000 };
 

@@ -55,6 +55,8 @@
 #include "module/server/settings.h"
 #include "module/server/stable_slots.h"
 #include "module/streams/group_positions.h"
+#include "module/streams/stream_peek.h"
+#include "module/streams/stream_versions.h"
 #include "module/txn/node/lock_index.h"
 #include "module/txn/node/pending_commands.h"
 #include "module/txn/server/step_server.h"
@@ -97,8 +99,14 @@ static void recheck_keys(bool are_replaced) {
     if (are_replaced) forget_copies();
     kw_module_wait_queue_expire_versions(are_replaced);
     kw_group_positions_expire(are_replaced);
+    if (are_replaced) kw_stream_versions_reset();
     kw_module_wait_queue_tick();
     kw_rejoin_grace_tick();
+}
+
+/* Checks the conditions of the pops and stream reads that a proxy sends for its waiting clients. */
+static bool admit_call(struct kw_text_list *argv) {
+    return kw_module_wait_queue_admit_call(argv) && kw_stream_peek_admit_call(argv);
 }
 
 /* Retries the failed safety steps that nothing else repeats, and clears those whose danger is over. */
@@ -294,8 +302,8 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_filter_init();
     kw_step_server_init(&(struct kw_step_features){
         kw_module_families_block, kw_module_families_hide, kw_family_move_count_hidden, kw_module_families_update,
-        kw_module_families_client_name, kw_module_families_patterns, kw_module_wait_queue_admit_call,
-        kw_module_wait_queue_exists, kw_module_wait_queue_owes_element});
+        kw_module_families_client_name, kw_module_families_patterns, admit_call, kw_module_wait_queue_exists,
+        kw_module_wait_queue_owes_element});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     options |= kw_atomic_migration_init(context, kw_shard_messages_on_atomic_import);

@@ -8,16 +8,20 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/seal_wire.h"
 #include "cluster/stream_peek.h"
 #include "module/families/families.h"
 #include "module/lease/fence.h"
+#include "module/lib/builder.h"
 #include "module/lib/reply.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
 #include "module/server/clock.h"
+#include "module/server/context.h"
 #include "module/server/node_table.h"
 #include "module/server/stable_slots.h"
 #include "module/streams/group_positions.h"
+#include "module/streams/stream_versions.h"
 #include "module/txn/node/lock_index.h"
 
 enum { FIRST_KEY = 5, CLUSTER_CHECK_US = 1000 * 1000 };
@@ -34,6 +38,7 @@ struct finding {
     long long result; /* a number of entries, or an enum kw_peek_result */
     bool has_last_id; /* the reply has that instead */
     rm_stream_id last_id;
+    rm_stream_id delivered; /* the group's position, unless the stream is idle */
 };
 
 static bool parse_id(struct kw_text text, rm_stream_id *id) {
@@ -111,12 +116,67 @@ static long long count_undelivered(struct peek *peek, rm_string *name, const rm_
     return result == KW_PEEK_IDLE && takes_refresh(peek, position) ? KW_PEEK_REFRESH : result;
 }
 
-static long long peek_for_group(struct peek *peek, rm_string *name) {
+static bool is_idle(long long result) {
+    return result == KW_PEEK_IDLE || result == KW_PEEK_REFRESH;
+}
+
+static struct finding peek_for_group(struct peek *peek, rm_string *name) {
     rm_stream_id delivered;
     kw_arena_reset(&peek->scratch);
-    long long result = count_undelivered(peek, name, NULL);
-    if (result == KW_PEEK_IDLE || result == KW_PEEK_REFRESH) return result;
-    return query_position(peek, name, &delivered) ? count_undelivered(peek, name, &delivered) : KW_PEEK_UNKNOWN;
+    struct finding found = {.result = count_undelivered(peek, name, NULL)};
+    if (is_idle(found.result)) return found;
+    found.result = query_position(peek, name, &delivered) ? count_undelivered(peek, name, &delivered) : KW_PEEK_UNKNOWN;
+    if (found.result != KW_PEEK_UNKNOWN && !is_idle(found.result)) found.delivered = delivered;
+    return found;
+}
+
+/* ---- Versions */
+
+/* Call it after the key has been looked up, which can expire it. */
+static uint64_t version_of(struct kw_text key, rm_stream_id delivered) {
+    const uint64_t parts[] = {kw_stream_versions_get(key), delivered.ms, delivered.sequence};
+    return kw_text_hash64((struct kw_text){(const char *)parts, sizeof(parts)});
+}
+
+/* Removes the condition from an ID, and returns the text of its version. That is missing if there is none. */
+static struct kw_text take_condition(struct kw_text *id) {
+    const char *start = memchr(id->data, KW_PEEK_CONDITION[0], id->len);
+    if (!start) return (struct kw_text){0};
+    struct kw_text version = kw_text_from(*id, (size_t)(start - id->data));
+    if (!kw_text_skip(&version, KW_PEEK_CONDITION)) return (struct kw_text){0};
+    id->len = (size_t)(start - id->data);
+    return version;
+}
+
+static bool has_version(struct kw_text key, struct kw_text group, struct kw_text expected) {
+    struct peek peek = {.context = kw_context, .group = group};
+    rm_string *name = kw_string_new(key);
+    rm_stream_id delivered;
+    uint64_t version;
+    bool matches = kw_text_to_number(expected, UINT64_MAX, &version) && query_position(&peek, name, &delivered) &&
+                   version_of(key, delivered) == version;
+    rm.FreeString(NULL, name);
+    kw_arena_deinit(&peek.scratch);
+    return matches;
+}
+
+/* The conditional form is XREADGROUP GROUP group consumer [option ...] STREAMS key [key ...] id [id ...]. */
+bool kw_stream_peek_admit_call(struct kw_text_list *argv) {
+    enum { GROUP_ARG = 2, MIN_HEAD = 5 };
+    static struct kw_arena arena;
+    if (argv->count < MIN_HEAD + 2 || !kw_text_is(argv->items[0], "xreadgroup")) return true;
+
+    kw_arena_reset(&arena);
+    struct kw_text *items = kw_arena_alloc(&arena, argv->count * sizeof(*items));
+    memcpy(items, argv->items, argv->count * sizeof(*items));
+    size_t count = 0;
+    while (MIN_HEAD + 2 * (count + 1) <= argv->count && take_condition(&items[argv->count - 1 - count]).data) count++;
+    for (size_t at = argv->count - count; at < argv->count; at++) {
+        struct kw_text id = argv->items[at];
+        if (!has_version(items[at - count], items[GROUP_ARG], take_condition(&id))) return false;
+    }
+    if (count > 0) argv->items = items;
+    return true;
 }
 
 /* ---- The command */
@@ -129,7 +189,7 @@ static struct finding peek_at(struct peek *peek, rm_string *name, struct kw_text
         found.result = kw_lock_index_age_ms(slot) < KW_PEEK_LOCK_WAIT_MS ? KW_PEEK_LOCKED : KW_PEEK_STALLED;
         return found;
     }
-    if (kw_text_equals(id, KW_TEXT(">"))) return (struct finding){.result = peek_for_group(peek, name)};
+    if (kw_text_equals(id, KW_TEXT(">"))) return peek_for_group(peek, name);
 
     rm_stream_id position;
     rm_key *stream = rm.OpenKey(peek->context, name, RM_OPEN_READ);
@@ -162,7 +222,9 @@ static void reply_with_finding(rm_context *context, const struct finding *found)
 }
 
 int kw_stream_peek_command(rm_context *context, rm_string **argv, int argc) {
-    if (argc <= FIRST_KEY || (argc - FIRST_KEY) % 2 != 0) return rm.WrongArity(context);
+    bool has_versions = (argc - FIRST_KEY) % 2 != 0;
+    if (argc < FIRST_KEY + 2 || (has_versions && !kw_text_is(kw_text_of(argv[argc - 1]), "versions")))
+        return rm.WrongArity(context);
     struct peek peek = {.context = context, .group = kw_text_of(argv[3]), .consumer = kw_text_of(argv[4])};
     if (!kw_string_to_number(argv[1], KW_PEEK_MAX_LIMIT, &peek.limit) ||
         !kw_string_to_number(argv[2], UINT32_MAX, &peek.refresh_ms))
@@ -170,20 +232,26 @@ int kw_stream_peek_command(rm_context *context, rm_string **argv, int argc) {
     if (kw_fence_is_rejecting) return kw_fence_unleased_command(context, argv, argc);
     kw_server_call_is_running = true;
     bool may_peek = rm.StreamIteratorStart && rm.GetSelectedDb(context) == 0 && is_cluster_up();
+    if (has_versions && !kw_stream_versions_start()) may_peek = false;
     if (may_peek) kw_stable_slots_require();
     kw_server_call_is_running = false;
 
     int stream_count = (argc - FIRST_KEY) / 2;
     struct finding *findings = rm.Alloc((size_t)stream_count * sizeof(*findings));
+    size_t version_bytes = (size_t)stream_count * sizeof(uint64_t);
+    char *versions = has_versions ? rm.Alloc(version_bytes) : NULL;
     long count = 0;
     for (int i = 0, at = FIRST_KEY; i < stream_count; i++, at += 2) {
         struct finding found = {.result = KW_PEEK_UNKNOWN};
         if (may_peek) found = peek_at(&peek, argv[at], kw_text_of(argv[at + 1]));
         found.index = i;
         if (found.result != KW_PEEK_IDLE) findings[count++] = found;
+        if (versions) kw_seal_wire_put(versions, (size_t)i, version_of(kw_text_of(argv[at]), found.delivered));
     }
-    rm.ReplyWithArray(context, 2 * count);
+    rm.ReplyWithArray(context, 2 * count + has_versions);
     for (long i = 0; i < count; i++) reply_with_finding(context, &findings[i]);
+    if (versions) rm.ReplyWithStringBuffer(context, versions, version_bytes);
+    rm.Free(versions);
     rm.Free(findings);
     kw_arena_deinit(&peek.scratch);
     return RM_OK;

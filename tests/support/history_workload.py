@@ -17,6 +17,7 @@ from history_model import show, steps_of
 
 GROUP = "workers"
 BLOCK_MS = 40
+MANY_STREAMS = 17  # From this number on, a read without BLOCK peeks at its streams.
 
 
 class Keys:
@@ -29,6 +30,7 @@ class Keys:
         self.strings = spread("s")
         self.lists = spread("l")
         self.streams = spread("x")
+        self.idle_streams = ["%s:idle%d" % (prefix, number) for number in range(MANY_STREAMS - shards)]
         self.neighbor = "%s:{%s}" % (prefix, self.strings[0])
         self.moved = prefix + ":moved"  # the destination of LMOVE
         self.all = [*self.strings, self.neighbor, *self.lists, self.moved, *self.streams]
@@ -250,6 +252,38 @@ class Generator:
         yield single("LRANGE", routine, 0, -1)
         yield single("LPOP", urgent)
 
+    def any_job(self):
+        """Clients with the same command share a transaction."""
+        yield single("BLPOP", *self.keys.lists, BLOCK_MS / 1000)
+
+    def hasty_pop(self):
+        """Must not time out while an element moves between the lists."""
+        yield single("BLPOP", *self.keys.lists, 0.001)
+
+    def moving_job(self):
+        near, *_, far = self.keys.lists
+        yield single("RPUSH", far, next(self.values))
+        for source, destination in [(far, near), (near, far)] * 2:
+            yield single("LMOVE", source, destination, "LEFT", "RIGHT")
+
+    def read_all_streams(self):
+        keys = self.keys.streams
+        block = self.rng.choice([("BLOCK", 1), ("BLOCK", BLOCK_MS), ()])
+        keys = keys if block else [*keys, *self.keys.idle_streams]
+        commands = [
+            ("XREAD", *block, "STREAMS", *keys, *(self.last_ids.get(key, "0-0") for key in keys)),
+            ("XREADGROUP", "GROUP", GROUP, "consumer", *block, "STREAMS", *keys, *[">"] * len(keys)),
+        ]
+        yield single(*self.rng.choice(commands))
+
+    def rival(self):
+        """Notices if a group delivers a later entry of one stream without an earlier entry of another."""
+        first, second = self.rng.sample(self.keys.streams, 2)
+        yield single("XADD", first, "*", "f", next(self.values))
+        yield single("XADD", second, "*", "f", next(self.values))
+        if self.rng.random() < 0.3:
+            yield single("XREADGROUP", "GROUP", GROUP, "rival", "STREAMS", second, ">")
+
     def add_entries(self):
         yield self._atomically([("XADD", key, "*", "f", next(self.values)) for key in self._in_order(self.keys.streams, 1)])
 
@@ -282,6 +316,9 @@ MIXES = {
     "scripts": Mix({"declared": 2, "undeclared": 2, "split": 1, "one_key": 3}),
     "lists": Mix({"push": 2, "pop": 5, "one_key": 1}, depth=3),
     "priorities": Mix({"routine_job": 1, "urgent_job": 1}, connections=3),
+    "crowds": Mix({"push": 2, "any_job": 5, "urgent_job": 1}, depth=2, connections=6, draws=5),
+    "timeouts": Mix({"moving_job": 1, "hasty_pop": 3}, depth=1, connections=3),
+    "many streams": Mix({"add_entries": 1, "rival": 2, "read_all_streams": 3}, depth=2),
     "streams": Mix({"add_entries": 3, "read_entries": 5, "one_key": 1}, depth=3),
 }
 MIXES["everything"] = Mix({name: 1 for mix in MIXES.values() for name in mix.weights}, connections=5)
@@ -312,8 +349,8 @@ class Rounds:
         return recorders
 
     def _empty_keys(self):
-        commands = [("DEL", key) for key in self.keys.all]
-        commands += [("XGROUP", "CREATE", key, GROUP, 0, "MKSTREAM") for key in self.keys.streams]
+        commands = [("DEL", key) for key in (*self.keys.all, *self.keys.idle_streams)]
+        commands += [("XGROUP", "CREATE", key, GROUP, 0, "MKSTREAM") for key in (*self.keys.streams, *self.keys.idle_streams)]
         decode(self.clients[0].pipeline(commands), "Emptying the keys")
 
     def _send_requests(self, number, mix, seed):

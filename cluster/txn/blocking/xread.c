@@ -1,22 +1,23 @@
 /* Keeps the state of each stream in a round, builds the commands of its steps, and merges their replies. */
 #include "cluster/txn/blocking/xread.h"
 
+#include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
+#include "base/seal_wire.h"
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
 #include "cluster/stream_peek.h"
 
-/* Reading after this ID returns nothing, but still gets the command's errors. */
-static const char max_id[] = "18446744073709551615-0";
 static const char one_pair[] = "%1\r\n";
 
 enum {
     MAX_RESTARTS = 8, /* among many busy streams, some are always locked */
+    MAX_VIEWS = 6,    /* of an atomic round; among many busy streams, some always change */
     /* A consumer reads about 50 of its idle streams per second, so that it does not appear to have died. */
     REFRESH_MS_PER_STREAM = 20,
     MAX_REFRESH_MS = 30 * 1000,
@@ -34,6 +35,12 @@ struct stream {
     bool has_valid_id;  /* otherwise, the check lets the node reject it */
     bool lacks_group;   /* XPENDING has failed, so the read itself must get the error */
     bool needs_refresh; /* a node reports KW_PEEK_REFRESH only once */
+
+    /* For atomic rounds */
+    uint64_t version, earlier_version; /* from the last peek, and from the view before it */
+    struct kw_str last_id;             /* what `$` meant at the last peek */
+    struct kw_str first_last_id;       /* and at the first one */
+    bool was_read;                     /* after the earlier view */
 };
 
 struct round {
@@ -42,6 +49,11 @@ struct round {
     unsigned restarts;
     bool has_waited; /* since it has last peeked at all streams */
     bool is_reading;
+
+    bool is_atomic, is_last;
+    unsigned views;  /* how often it has peeked at all streams */
+    bool has_read;   /* since the last view */
+    bool is_settled; /* it ends after its reads */
 };
 
 struct kw_xread {
@@ -52,6 +64,7 @@ struct kw_xread {
     bool group, claims;
     bool may_skip; /* the options are valid, and none of them gives an idle stream a reply */
     bool has_blocked;
+    bool has_earlier_view; /* which may be that of an earlier round */
     struct round round;
     struct stream each[];
 };
@@ -137,6 +150,8 @@ void kw_xread_free(struct kw_xread *streams) {
         kw_str_deinit(&streams->each[i].key);
         kw_str_deinit(&streams->each[i].id);
         kw_str_deinit(&streams->each[i].reply_data);
+        kw_str_deinit(&streams->each[i].last_id);
+        kw_str_deinit(&streams->each[i].first_last_id);
     }
     kw_str_deinit(&streams->head);
     kw_str_deinit(&streams->group_name);
@@ -196,17 +211,35 @@ static void record_peek(const struct kw_xread *streams, struct stream *stream, l
 }
 
 /* A read of a consumer's pending entries has a reply even if the stream is idle. */
+static bool may_skip(const struct kw_xread *streams, const struct stream *stream) {
+    return streams->may_skip && streams->group == wants_undelivered(stream);
+}
+
+/* An atomic round always peeks, to find out whether the stream is available. */
 static void request_peek(const struct kw_xread *streams, struct stream *stream) {
-    if (stream->reply_data.len > 0) return; /* its check has failed */
-    if (streams->may_skip && streams->group == wants_undelivered(stream))
+    if (stream->reply_data.len > 0 && !streams->round.is_atomic) return; /* its check has failed */
+    if (streams->round.is_atomic || may_skip(streams, stream))
         stream->state = TO_PEEK;
     else
         record_peek(streams, stream, KW_PEEK_UNKNOWN);
 }
 
+static void record_last_id(const struct kw_xread *streams, struct stream *stream, struct kw_arg id) {
+    kw_str_set(streams->round.is_atomic ? &stream->last_id : &stream->id, id.data, id.len);
+    if (streams->round.is_atomic && !stream->first_last_id.len) kw_str_set(&stream->first_last_id, id.data, id.len);
+}
+
+static void record_versions(struct kw_xread *streams, const size_t *indexes, size_t count,
+                            struct kw_resp_reader *reader) {
+    struct kw_arg versions = kw_resp_take_string(reader);
+    reader->failed |= versions.len != count * sizeof(uint64_t);
+    for (size_t i = 0; i < count && !reader->failed; i++)
+        streams->each[indexes[i]].version = kw_seal_wire_get(versions.data, i);
+}
+
 void kw_xread_peek(const struct kw_xread *streams, const size_t *indexes, size_t count, struct kw_str *out) {
     long long limit = streams->max_entries > 0 ? MIN(streams->max_entries, KW_PEEK_MAX_LIMIT) : KW_PEEK_MAX_LIMIT;
-    kw_resp_command_start(out, 4 + 2 * count, "KW.STREAMS");
+    kw_resp_command_start(out, 4 + 2 * count + streams->round.is_atomic, "KW.STREAMS");
     kw_str_resp_count(out, (size_t)limit);
     kw_str_resp_count(out, MIN(streams->count * REFRESH_MS_PER_STREAM, MAX_REFRESH_MS));
     kw_str_resp_bulk(out, streams->group_name.len ? streams->group_name.data : "", streams->group_name.len);
@@ -217,6 +250,7 @@ void kw_xread_peek(const struct kw_xread *streams, const size_t *indexes, size_t
         kw_str_resp_bulk(out, stream->key.data, stream->key.len);
         kw_str_resp_bulk(out, stream->id.data, stream->id.len);
     }
+    if (streams->round.is_atomic) kw_str_resp_text(out, "VERSIONS");
 }
 
 bool kw_xread_on_peek(struct kw_xread *streams, const size_t *indexes, size_t count, struct kw_arg reply) {
@@ -226,10 +260,11 @@ bool kw_xread_on_peek(struct kw_xread *streams, const size_t *indexes, size_t co
         reader.failed |= at >= count;
         if (reader.failed) break;
         if (kw_resp_peek(&reader) == '$')
-            kw_xread_set_id(streams, indexes[at], kw_resp_take_string(&reader));
+            record_last_id(streams, &streams->each[indexes[at]], kw_resp_take_string(&reader));
         else
             record_peek(streams, &streams->each[indexes[at]], kw_resp_take_integer(&reader));
     }
+    if (streams->round.is_atomic) record_versions(streams, indexes, count, &reader);
     for (size_t i = 0; i < count; i++) {
         struct stream *stream = &streams->each[indexes[i]];
         if (reader.failed)
@@ -270,17 +305,47 @@ void kw_xread_query(const struct kw_xread *streams, size_t nth, struct kw_str *o
      * An entry that was added after the peek may belong to a transaction whose other streams were idle. The read
      * therefore stops before it. This COUNT is below the client's, and overrides it.
      */
-    bool is_limited = stream->peeked > 0;
+    bool is_limited = stream->peeked > 0 && !streams->round.is_atomic;
     kw_str_resp_array(out, streams->head_count + (is_limited ? 5 : 3));
     kw_str_append(out, streams->head.data, streams->head.len);
     if (is_limited) {
         kw_str_resp_text(out, "COUNT");
         kw_str_resp_count(out, (size_t)stream->peeked);
     }
-    struct kw_arg id = delivers(stream) || !stream->has_valid_id ? kw_xread_id(streams, nth) : kw_arg_of(max_id);
+    struct kw_arg id =
+        delivers(stream) || !stream->has_valid_id ? kw_xread_id(streams, nth) : kw_arg_of(KW_PEEK_MAX_ID);
     kw_str_resp_text(out, "STREAMS");
     kw_str_resp_bulk(out, stream->key.data, stream->key.len);
     kw_str_resp_bulk(out, id.data, id.len);
+}
+
+static bool has_entries(const struct stream *stream) {
+    return stream->peeked > 0 || stream->peeked == KW_PEEK_MANY;
+}
+
+static size_t count_with_entries(const struct kw_xread *streams) {
+    size_t count = 0;
+    for (size_t i = 0; i < streams->count; i++) count += has_entries(&streams->each[i]);
+    return count;
+}
+
+void kw_xread_delivery(const struct kw_xread *streams, struct kw_str *out) {
+    KW_ASSERT(streams->round.step == KW_XREAD_DELIVER);
+    struct kw_str id = {0};
+    kw_str_resp_array(out, streams->head_count + 1 + 2 * count_with_entries(streams));
+    kw_str_append(out, streams->head.data, streams->head.len);
+    kw_str_resp_text(out, "STREAMS");
+    for (size_t i = 0; i < streams->count; i++) {
+        const struct stream *stream = &streams->each[i];
+        if (has_entries(stream)) kw_str_resp_bulk(out, stream->key.data, stream->key.len);
+    }
+    for (size_t i = 0; i < streams->count; i++) {
+        if (!has_entries(&streams->each[i])) continue;
+        kw_str_clear(&id);
+        kw_str_printf(&id, ">" KW_PEEK_CONDITION "%" PRIu64, streams->each[i].version);
+        kw_str_resp_bulk(out, id.data, id.len);
+    }
+    kw_str_deinit(&id);
 }
 
 /* Replaces `$` with the ID in the reply of XREVRANGE, or with 0 if the stream is empty. */
@@ -323,17 +388,34 @@ void kw_xread_on_unavailable(struct kw_xread *streams, size_t nth) {
 
 /* ---- Rounds */
 
-void kw_xread_begin(struct kw_xread *streams) {
-    streams->round = (struct round){0};
+static void begin_round(struct kw_xread *streams, struct round round) {
+    bool was_atomic = streams->round.is_atomic;
+    streams->round = round;
     for (size_t i = 0; i < streams->count; i++) {
         streams->each[i].rejections = 0;
-        request_peek(streams, &streams->each[i]);
+        if (was_atomic) kw_str_clear(&streams->each[i].reply_data); /* that round has not validated it */
     }
+}
+
+void kw_xread_begin(struct kw_xread *streams) {
+    begin_round(streams, (struct round){0});
+    for (size_t i = 0; i < streams->count; i++) {
+        struct stream *stream = &streams->each[i];
+        /* The client must get the entries that have been added while atomic rounds were waiting for another shard. */
+        if (wants_last(streams, stream) && stream->first_last_id.len)
+            kw_str_set(&stream->id, stream->first_last_id.data, stream->first_last_id.len);
+        request_peek(streams, stream);
+    }
+}
+
+void kw_xread_begin_atomic(struct kw_xread *streams, bool is_last) {
+    begin_round(streams, (struct round){.is_atomic = true, .is_last = is_last});
+    for (size_t i = 0; i < streams->count; i++) streams->each[i].state = TO_PEEK;
 }
 
 void kw_xread_begin_snapshot(struct kw_xread *streams) {
     KW_ASSERT(!streams->group);
-    streams->round = (struct round){.is_reading = true};
+    begin_round(streams, (struct round){.is_reading = true});
     for (size_t i = 0; i < streams->count; i++) {
         streams->each[i].peeked = KW_PEEK_UNKNOWN;
         streams->each[i].state = TO_READ;
@@ -403,9 +485,109 @@ static enum kw_xread_step choose_step(struct kw_xread *streams, uint64_t now_us)
     return has_state(streams, TO_READ) ? KW_XREAD_READ : KW_XREAD_END;
 }
 
+/* ---- Atomic rounds. A view is one peek at each stream that has found it unlocked. */
+
+static bool can_judge_all(const struct kw_xread *streams) {
+    for (size_t i = 0; i < streams->count; i++) {
+        if (streams->each[i].peeked == KW_PEEK_UNKNOWN || !may_skip(streams, &streams->each[i])) return false;
+    }
+    return true;
+}
+
+static bool any_wants_last(const struct kw_xread *streams) {
+    for (size_t i = 0; i < streams->count; i++) {
+        if (wants_last(streams, &streams->each[i])) return true;
+    }
+    return false;
+}
+
+static enum kw_xread_step peek_again(struct kw_xread *streams) {
+    streams->round.is_reading = false;
+    streams->round.patient_until_us = 0;
+    for (size_t i = 0; i < streams->count; i++) streams->each[i].state = TO_PEEK;
+    return KW_XREAD_PEEK;
+}
+
+/*
+ * Returns true if the last two views prove the result. If XREAD has read only one stream, it takes effect at that read.
+ * That stream may therefore keep changing, as long as all others have stayed idle.
+ */
+static bool is_validated(const struct kw_xread *streams) {
+    size_t read_count = 0, changed_count = 0;
+    for (size_t i = 0; i < streams->count; i++) {
+        const struct stream *stream = &streams->each[i];
+        bool has_changed = stream->version != stream->earlier_version;
+        bool was_read = !streams->group && streams->round.has_read && stream->was_read;
+        if (has_changed && !was_read) return false;
+        if (!streams->group && has_entries(stream) && !was_read) return false;
+        read_count += was_read;
+        changed_count += has_changed;
+    }
+    return streams->has_earlier_view && (changed_count == 0 || read_count == 1);
+}
+
+static void accept_last_ids(struct kw_xread *streams) {
+    for (size_t i = 0; i < streams->count; i++) {
+        struct stream *stream = &streams->each[i];
+        if (wants_last(streams, stream)) kw_str_set(&stream->id, stream->last_id.data, stream->last_id.len);
+    }
+}
+
+/* Makes this view the earlier one, and chooses its reads. Those of a group only refresh its consumer. */
+static void keep_view(struct kw_xread *streams) {
+    streams->has_earlier_view = true;
+    for (size_t i = 0; i < streams->count; i++) {
+        struct stream *stream = &streams->each[i];
+        stream->earlier_version = stream->version;
+        if (streams->group && has_entries(stream)) stream->state = DONE;
+        stream->was_read = stream->state == TO_READ;
+        kw_str_clear(&stream->reply_data);
+    }
+}
+
+static enum kw_xread_step judge_view(struct kw_xread *streams) {
+    struct round *round = &streams->round;
+    if (!can_judge_all(streams)) return KW_XREAD_TRANSACT;
+    bool is_idle = count_with_entries(streams) == 0, is_valid = is_validated(streams);
+    if (is_valid && !streams->group) {
+        accept_last_ids(streams);
+        return KW_XREAD_END;
+    }
+
+    keep_view(streams);
+    round->views++;
+    round->has_read = has_state(streams, TO_READ);
+    if (is_valid && !is_idle) return KW_XREAD_DELIVER;
+    /* A client that continues to wait needs no proof, because any new entry starts another round. */
+    round->is_settled = is_valid || (is_idle && !round->is_last && !any_wants_last(streams));
+    if (!round->is_settled && round->views >= MAX_VIEWS) return KW_XREAD_TRANSACT;
+    round->is_reading = true;
+    round->patient_until_us = 0;
+    if (round->has_read) return KW_XREAD_READ;
+    return round->is_settled ? KW_XREAD_END : peek_again(streams);
+}
+
+static enum kw_xread_step choose_atomic_step(struct kw_xread *streams, uint64_t now_us) {
+    struct round *round = &streams->round;
+    if (round->step == KW_XREAD_DELIVER) return round->views >= MAX_VIEWS ? KW_XREAD_TRANSACT : peek_again(streams);
+    if (has_state(streams, UNAVAILABLE)) return KW_XREAD_OBSTRUCTED;
+    if (has_state(streams, TO_PEEK)) return KW_XREAD_PEEK;
+    if (has_state(streams, LOCKED)) return retry_locked(streams, now_us) ? KW_XREAD_PAUSE : KW_XREAD_OBSTRUCTED;
+    if (!round->is_reading) return judge_view(streams);
+    if (has_state(streams, TO_READ)) return KW_XREAD_READ;
+    return round->is_settled ? KW_XREAD_END : peek_again(streams);
+}
+
+/* ---- Steps */
+
 enum kw_xread_step kw_xread_next(struct kw_xread *streams, uint64_t now_us) {
-    streams->round.step = choose_step(streams, now_us);
-    return streams->round.step;
+    struct round *round = &streams->round;
+    round->step = round->is_atomic ? choose_atomic_step(streams, now_us) : choose_step(streams, now_us);
+    return round->step;
+}
+
+bool kw_xread_is_unavailable(const struct kw_xread *streams, size_t nth) {
+    return streams->each[nth].state == UNAVAILABLE;
 }
 
 bool kw_xread_is_due(const struct kw_xread *streams, size_t nth) {

@@ -6,6 +6,10 @@
  *   read    Each stream that may have new entries gets a command of its own, and the replies are merged.
  *
  * Before it reads, a round waits briefly for the locks that it has met, and then peeks at all streams again.
+ *
+ * An atomic round instead repeats its peeks until two in a row have found the same versions. XREAD reads between those
+ * two. A group delivers afterward, on the condition that the versions still hold.
+ *
  * docs/internals/transactions.md explains why. Does no I/O. Not thread-safe. Times are monotonic.
  */
 #pragma once
@@ -49,15 +53,23 @@ enum kw_xread_step {
     KW_XREAD_READ,  /* likewise */
     KW_XREAD_PAUSE, /* give a transaction a moment to release its locks */
     KW_XREAD_END,   /* call kw_xread_end() */
+
+    /* The last step of an atomic round can also be one of these. */
+    KW_XREAD_DELIVER,    /* run kw_xread_delivery() as a transaction; if it returns nil, continue the round */
+    KW_XREAD_TRANSACT,   /* peeks cannot serve it, so read all streams in a transaction */
+    KW_XREAD_OBSTRUCTED, /* a stream is unavailable, or has been locked for long */
 };
 
 void kw_xread_begin(struct kw_xread *streams);
+/* With `is_last`, the client gets nil if this round is empty. Then all streams must have been idle at one moment. */
+void kw_xread_begin_atomic(struct kw_xread *streams, bool is_last);
 /* Begins a round of XREAD whose only step reads every stream or resolves its `$`. A transaction can run that step. */
 void kw_xread_begin_snapshot(struct kw_xread *streams);
 
 /* Returns the next step. Every stream that was due in the previous one must have its result. */
 enum kw_xread_step kw_xread_next(struct kw_xread *streams, uint64_t now_us);
 bool kw_xread_is_due(const struct kw_xread *streams, size_t nth);
+bool kw_xread_is_unavailable(const struct kw_xread *streams, size_t nth);
 /* Returns how often this round has found the stream locked. */
 unsigned kw_xread_rejections(const struct kw_xread *streams, size_t nth);
 /* Returns true if the last peeks have judged every stream, and have met no lock. */
@@ -72,7 +84,9 @@ bool kw_xread_on_peek(struct kw_xread *streams, const size_t *indexes, size_t co
 void kw_xread_query(const struct kw_xread *streams, size_t nth, struct kw_str *out);
 /* Returns true if that command delivers entries to a consumer group, which is a write. */
 bool kw_xread_query_writes(const struct kw_xread *streams, size_t nth);
-/* Record the result of that command: its RESP3 reply, or a rejection by a lock. */
+/* Appends the conditional XREADGROUP of all streams that have new entries. */
+void kw_xread_delivery(const struct kw_xread *streams, struct kw_str *out);
+/* Record the result of a query: its RESP3 reply, or a rejection by a lock. */
 void kw_xread_on_reply(struct kw_xread *streams, size_t nth, struct kw_arg reply);
 void kw_xread_on_locked(struct kw_xread *streams, size_t nth);
 /* Leaves a stream out of this round, because its shard cannot serve it now. */

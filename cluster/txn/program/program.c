@@ -55,6 +55,12 @@ struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, struct
     return key;
 }
 
+void kw_txn_program_expect_missing(struct kw_txn_program *program, const struct kw_arg *names, size_t count) {
+    KW_ASSERT(count == 0 || (program->writes && !program->needs_hops));
+    for (size_t i = 0; i < count; i++) kw_txn_program_add_key(program, names[i])->must_be_missing = true;
+    program->has_condition |= count > 0;
+}
+
 void kw_txn_program_note_use(struct kw_txn_program *program, struct kw_arg name) {
     if (program->used_keys.argc == KW_TXN_USED_KEYS_MAX || name.len == 0) return;
     if (!kw_args_contain(&program->used_keys, name)) kw_args_add(&program->used_keys, &name, 1);

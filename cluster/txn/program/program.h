@@ -33,6 +33,7 @@ struct kw_txn_key {
     uint16_t slot;
     bool declared; /* by a command, so that every coordinator of the transaction knows it */
     bool watched;  /* by the current attempt to read without locks */
+    bool must_be_missing;
     struct kw_queue_use queue_use;
     struct kw_arg name; /* allocated with this struct */
 };
@@ -75,6 +76,7 @@ struct kw_txn_program {
     bool script_writes;  /* some script is allowed to write */
     bool needs_memory;   /* some command is rejected above maxmemory */
     bool has_undeclared; /* some command may use keys that it does not declare */
+    bool has_condition;  /* some key must be missing */
 };
 
 void kw_txn_program_deinit(struct kw_txn_program *program);
@@ -108,6 +110,12 @@ void kw_txn_program_add_reply(struct kw_txn_program *program, const struct kw_ar
 
 /* Adds a key to lock or watch, unless the program has it. Returns the key, which the program owns. */
 struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, struct kw_arg name);
+
+/*
+ * Makes a batch that writes conditional. It returns nil, and runs nothing, unless none of these keys exists at its
+ * commit point.
+ */
+void kw_txn_program_expect_missing(struct kw_txn_program *program, const struct kw_arg *names, size_t count);
 
 /* Returns NULL if the program does not have the key. */
 struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, struct kw_arg name);

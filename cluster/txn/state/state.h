@@ -65,7 +65,7 @@ enum kw_txn_status {
     KW_STATUS_REPLACED, /* an uncommitted step got no reply, and its node has been replaced since */
     KW_STATUS_NOMODULE,
     KW_STATUS_EVICTING,
-    KW_STATUS_CHANGED, /* a watched key was touched */
+    KW_STATUS_CHANGED, /* a watched key was touched, or one exists that must be missing */
     KW_STATUS_ERROR,
 };
 

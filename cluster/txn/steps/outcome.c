@@ -47,6 +47,7 @@ static enum kw_txn_status parse_status(struct kw_arg token) {
         [KW_STATUS_LATE] = "LATE",
         [KW_STATUS_MOVED] = "MOVED",
         [KW_STATUS_EVICTING] = "EVICTING",
+        [KW_STATUS_CHANGED] = "CHANGED",
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
         if (names[i] && kw_arg_is(&token, names[i])) return (enum kw_txn_status)i;

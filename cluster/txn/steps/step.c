@@ -37,6 +37,8 @@ struct header {
     uint64_t written_keys;
     struct kw_str queues; /* pairs of a key and its safe length */
     size_t queue_count;
+    struct kw_str missing; /* the keys that must not exist */
+    size_t missing_count;
 };
 
 /* ---- Building blocks */
@@ -125,6 +127,7 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     set_flag(header, "lists_writes", header->written_keys);
     set_flag(header, "copies", header->has_copies);
     set_flag(header, "checks_waiters", header->queue_count > 0);
+    set_flag(header, "expects_missing", header->missing_count > 0);
     put_text(step, header->step);
     put_text(step, header->id);
     put_bytes(step, header->flags.data, header->flags.len);
@@ -144,10 +147,12 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     if (header->prefetch_prefix.len > 0) put_bytes(step, header->prefetch_prefix.data, header->prefetch_prefix.len);
     if (header->written_keys) put_number(step, header->written_keys);
     if (header->queue_count > 0) put_list(step, &header->queues, 2 * header->queue_count);
+    if (header->missing_count > 0) put_list(step, &header->missing, header->missing_count);
     if (header->has_copies) put_list(step, &header->txn->hops.copies, header->txn->hops.copies_count);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
     kw_str_deinit(&header->queues);
+    kw_str_deinit(&header->missing);
 }
 
 static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header) {
@@ -179,6 +184,8 @@ static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, s
         if (kw_txn_shard(txn, key->slot) != step->shard) continue;
         add_key(header, key->name);
         add_waiter_check(txn, header, key);
+        if (key->must_be_missing) kw_str_resp_bulk(&header->missing, key->name.data, key->name.len);
+        header->missing_count += key->must_be_missing;
         bool repeats_slot = i > 0 && txn->program.keys[i - 1]->slot == key->slot;
         if (adds_slots && !repeats_slot) add_slot(step, key->slot);
     }

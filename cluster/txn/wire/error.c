@@ -13,6 +13,11 @@ bool kw_txn_error_is_transient(const char *reply, size_t len) {
     return kw_node_error_has(reply, len, KW_NODE_ERROR_RETRY);
 }
 
+bool kw_txn_error_lacks_locks(const char *reply, size_t len) {
+    if (kw_starts_with(reply, len, "-CROSSSLOT ") || kw_starts_with(reply, len, "-CLUSTERDOWN ")) return true;
+    return kw_node_error_has(reply, len, KW_NODE_ERROR_READS_ONLY);
+}
+
 bool kw_txn_error_is_redirect(const char *reply, size_t len) {
     return kw_node_error_has(reply, len, KW_NODE_ERROR_REDIRECT);
 }

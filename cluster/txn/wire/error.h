@@ -12,3 +12,9 @@ bool kw_txn_error_is_transient(const char *reply, size_t len);
 
 /* Returns true for MOVED and ASK. */
 bool kw_txn_error_is_redirect(const char *reply, size_t len);
+
+/*
+ * Returns true if a transaction has not run because the cluster cannot take locks, or a shard rejects writes. Reads of
+ * its keys may still work, and so may a write to one of them.
+ */
+bool kw_txn_error_lacks_locks(const char *reply, size_t len);

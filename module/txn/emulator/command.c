@@ -7,10 +7,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cluster/stream_peek.h"
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/workspace.h"
 
 #define WRONG_TYPE TEXT("-WRONGTYPE Operation against a key holding the wrong kind of value\r\n")
+#define CHANGED    TEXT("-CHANGED\r\n") /* never reaches a client */
 
 static struct kw_text_list keys_of(const struct kw_emulator *e) {
     return (struct kw_text_list){e->keys, e->key_count};
@@ -224,10 +226,27 @@ static struct kw_text stream_id(const struct kw_emulator *e, size_t index) {
     return e->argv.items[e->argv.count - e->key_count + index];
 }
 
+/* Returns true for the ID `>` with a condition, which cluster/stream_peek.h describes. */
+static bool is_conditional(const struct kw_emulator *e, struct kw_text id) {
+    return e->writes && kw_text_skip(&id, ">" KW_PEEK_CONDITION);
+}
+
+static struct kw_text read_after(struct kw_emulator *e, const struct stream_read *read, struct kw_text key,
+                                 struct kw_text id) {
+    return kw_emulator_send(e, kw_emulator_concat(e, read->options, LIST(key, id)), e->is_resp3 ? KW_CALL_RESP3 : 0);
+}
+
 static struct kw_text read_stream(struct kw_emulator *e, struct kw_text key, size_t index, const void *data) {
-    struct kw_text_list argv =
-        kw_emulator_concat(e, ((const struct stream_read *)data)->options, LIST(key, stream_id(e, index)));
-    return kw_emulator_send(e, argv, e->is_resp3 ? KW_CALL_RESP3 : 0);
+    struct kw_text id = stream_id(e, index);
+    return read_after(e, data, key, is_conditional(e, id) ? TEXT(">") : id);
+}
+
+/* Checks a condition with a read that delivers nothing. That returns nil only if the condition does not hold. */
+static struct kw_text check_condition(struct kw_emulator *e, const struct stream_read *read, struct kw_text key,
+                                      struct kw_text id) {
+    struct kw_text probe = kw_arena_join(e->arena, LIST(TEXT(KW_PEEK_MAX_ID), kw_text_from(id, 1)));
+    struct kw_text reply = read_after(e, read, key, probe);
+    return kw_text_equals(reply, TEXT("*-1\r\n")) ? CHANGED : reply;
 }
 
 /* Accepts MS and MS-SEQUENCE. */
@@ -242,6 +261,7 @@ static bool is_stream_id(struct kw_text id) {
 static struct kw_text check_stream(struct kw_emulator *e, struct kw_text key, size_t index, const void *data) {
     const struct stream_read *read = data;
     struct kw_text start = stream_id(e, index);
+    if (is_conditional(e, start)) return check_condition(e, read, key, start);
     if (kw_text_is(start, ">"))
         start = TEXT("-");
     else if (!is_stream_id(start))
@@ -291,6 +311,7 @@ static struct kw_text xread(struct kw_emulator *e) {
     struct stream_read read = {.group = TEXT("")};
     struct kw_text *replies = NULL, error = parse_stream_read(e, &read);
     if (!error.len && e->writes) error = kw_emulator_each(e, keys_of(e), false, check_stream, &read, NULL);
+    if (kw_text_equals(error, CHANGED)) return kw_emulator_null_reply(e, true);
     if (!error.len) error = kw_emulator_each(e, keys_of(e), e->writes, read_stream, &read, &replies);
     if (error.len) return error;
     struct kw_builder streams = {.arena = e->arena}, header = {.arena = e->arena};

@@ -57,7 +57,7 @@ static bool check_begin(struct kw_step *s) {
     if (obstacle && s->flags.distributed) return kw_step_refuse(s, obstacle);
 
     if (!kw_step_check_local(s, s->home_slot)) return false;
-    if (!kw_lock_admission_check_keys(s)) return false;
+    if (!kw_lock_admission_check_keys(s) || !kw_step_check_missing(s)) return false;
     if (s->flags.distributed && !kw_step_record_check_deadline(s, s->home_slot)) return false;
     if (!kw_step_check_memory(s, s->home_slot)) return false;
     return kw_parking_check_uncommitted(s);

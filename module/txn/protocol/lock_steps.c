@@ -20,7 +20,7 @@ static bool check_lock(struct kw_step *s) {
     const char *obstacle = kw_lock_admission_enter(s);
     if (kw_lock_admission_flush_blocks_locks(s)) return kw_step_refuse(s, "RESERVED");
     if (obstacle) return kw_step_refuse(s, obstacle);
-    if (!kw_lock_admission_check_keys(s)) return false;
+    if (!kw_lock_admission_check_keys(s) || !kw_step_check_missing(s)) return false;
     if (!kw_step_check_memory(s, kw_key_slot(s->keys.items[0]))) return false;
     return kw_parking_check_uncommitted(s);
 }

@@ -71,6 +71,7 @@ static void parse_header(struct kw_step *s) {
     if (s->flags.lists_writes)
         s->written_keys = kw_step_to_number(s, kw_step_take(s), INT64_MAX >> KW_RESULT_FLAG_BITS);
     if (s->flags.checks_waiters) s->queues = kw_step_take_list(s);
+    if (s->flags.expects_missing) s->missing = kw_step_take_list(s);
     if (s->flags.copies) s->copies = kw_step_take_list(s);
 }
 
@@ -170,6 +171,14 @@ bool kw_step_is_local(struct kw_step *s, int slot) {
 
 bool kw_step_check_local(struct kw_step *s, int slot) {
     return kw_step_check(s, kw_step_is_local(s, slot), "MOVED");
+}
+
+bool kw_step_check_missing(struct kw_step *s) {
+    for (size_t i = 0; i < s->missing.count; i++) {
+        struct kw_text count = s->server->call(&s->scratch, LIST(TEXT("EXISTS"), s->missing.items[i]), KW_CALL_READ);
+        if (!kw_text_equals(count, TEXT(":0\r\n"))) return kw_step_refuse(s, "CHANGED");
+    }
+    return true;
 }
 
 bool kw_step_check_memory(struct kw_step *s, int slot) {

@@ -48,6 +48,7 @@
     X(recorded)         /* the in-sync replicas have the record of this attempt */                                     \
     X(watches)          /* the client watches keys, so the transaction has seen them before it locks them */           \
     X(checks_waiters)   /* the header has `queues` */                                                                  \
+    X(expects_missing)  /* the header has `missing` */                                                                 \
     X(no_prefetching)   /* for tests: see cluster/txn/shortcuts.h */                                                   \
     X(no_deferring)     /* likewise */                                                                                 \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
@@ -89,6 +90,7 @@ struct kw_step {
     struct kw_text prefetch_prefix; /* empty unless the user's keys are restricted */
     uint64_t written_keys;          /* a Bloom filter of the keys that the hops have written */
     struct kw_text_list queues;     /* pairs of a key and its safe length: see cluster/catalog/queue_use.h */
+    struct kw_text_list missing;    /* those of its keys that must not exist */
     struct kw_text_list copies;     /* three items for each key: see key_copy.c */
     struct kw_text rest;            /* the unread arguments */
     bool is_malformed;
@@ -155,3 +157,6 @@ void kw_step_remove(struct kw_step *s, struct kw_text key);
 struct kw_text kw_step_call(struct kw_step *s, struct kw_text_list argv);
 /* Returns the number in a field, or `otherwise` if it has none. */
 long long kw_step_get_count(struct kw_step *s, struct kw_text hash, struct kw_text field, long long otherwise);
+
+/* Refuses the step with CHANGED if one of the keys in `missing` exists. Check their slots and their locks first. */
+bool kw_step_check_missing(struct kw_step *s);

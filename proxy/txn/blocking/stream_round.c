@@ -4,7 +4,7 @@
  * - With BLOCK, it peeks and reads without locks, and leaves out the streams that are unavailable.
  * - Without BLOCK, no stream may be left out. A transaction reads those that the peeks have found. If the peeks could
  *   not judge every stream, it runs the client's entire command instead.
- * - For a strict client, one transaction reads all streams.
+ * - An atomic round validates its peeks. If that fails, one transaction reads all streams.
  */
 #include "proxy/txn/blocking/stream_round.h"
 
@@ -14,6 +14,7 @@
 #include "base/seal_wire.h"
 #include "cluster/txn/wire/error.h"
 #include "meta/client/meta_frame.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable/durable.h"
 #include "proxy/txn/blocking/tracked_keys.h"
@@ -57,6 +58,8 @@ static struct kw_tracked_keys_link *reach(struct kw_stream_round *round, size_t 
     unsigned slot = kw_xread_slot(round->streams, stream), rejections = kw_xread_rejections(round->streams, stream);
     struct kw_tracked_keys_link *tracker = kw_tracked_keys_connect(round->keys, slot);
     bool is_responsive = tracker && tracker->overdue_peeks == 0;
+    /* No peek can judge a migrating slot, and no transaction runs there. */
+    if (round->is_atomic && kw_routing_is_open(&worker_of(round)->routes, (int)slot)) is_responsive = false;
     if (is_responsive && kw_key_locks_reserve(tracker->link, (int)slot, round->started_us, rejections) == 0)
         return tracker;
     kw_xread_on_unavailable(round->streams, stream);
@@ -247,6 +250,11 @@ static bool is_nil(const struct kw_str *reply) {
 
 static void on_command_reply(void *ctx, struct kw_str *reply) {
     struct kw_stream_round *round = ctx;
+    count_reply(round);
+    if (round->is_atomic && round->may_degrade && kw_txn_error_lacks_locks(reply->data, reply->len)) {
+        kw_stream_round_begin(round, false, false);
+        return;
+    }
     round->has_ended = true;
     if (is_nil(reply)) {
         round->end = KW_XREAD_EMPTY;
@@ -256,20 +264,41 @@ static void on_command_reply(void *ctx, struct kw_str *reply) {
         round->end = KW_XREAD_REPLY;
         kw_str_append(&round->reply, reply->data, reply->len);
     }
-    count_reply(round);
 }
 
-/* A transaction ignores BLOCK. */
-static void run_command(struct kw_stream_round *round) {
+/* Frees `argv`. */
+static void run_alone(struct kw_stream_round *round, struct kw_arg *argv, size_t argc,
+                      void (*on_reply)(void *ctx, struct kw_str *reply)) {
     struct kw_request *client = round->client;
     struct kw_txn_job job = {
-        .program.resp = kw_request_resp(client), .client = client, .on_reply = on_command_reply, .ctx = round};
-    struct kw_arg *argv;
-    size_t argc = kw_request_args(client, &argv);
+        .program.resp = kw_request_resp(client), .client = client, .on_reply = on_reply, .ctx = round};
     kw_txn_program_add_command(&job.program, client->plan.cmd, argv, argc);
     kw_free(argv);
     round->pending++;
     kw_txn_job_start(worker_of(round), &job);
+}
+
+/* A transaction ignores BLOCK. */
+static void run_command(struct kw_stream_round *round) {
+    struct kw_arg *argv;
+    size_t argc = kw_request_args(round->client, &argv);
+    run_alone(round, argv, argc, on_command_reply);
+}
+
+static void on_delivered(void *ctx, struct kw_str *reply) {
+    if (is_nil(reply))
+        count_reply(ctx); /* a stream has changed, so the round continues */
+    else
+        on_command_reply(ctx, reply);
+}
+
+static void deliver(struct kw_stream_round *round) {
+    struct kw_str frame = {0};
+    struct kw_arg *argv = NULL;
+    kw_xread_delivery(round->streams, &frame);
+    size_t argc = kw_request_parser_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
+    run_alone(round, argv, argc, on_delivered);
+    kw_str_deinit(&frame);
 }
 
 static void on_step_reply(void *ctx, struct kw_str *reply) {
@@ -298,10 +327,6 @@ static void run_step_atomically(struct kw_stream_round *round) {
 
 /* ---- Rounds */
 
-static bool is_strict(const struct kw_stream_round *round) {
-    return round->client->plan.flags & KW_REQF_STRICT;
-}
-
 static void end_round(struct kw_stream_round *round) {
     struct kw_str plain = {0};
     int resp = kw_request_resp(round->client);
@@ -313,35 +338,75 @@ static void end_round(struct kw_stream_round *round) {
     kw_str_deinit(&plain);
 }
 
+static void send_queries(struct kw_stream_round *round) {
+    for (size_t i = 0; i < kw_xread_count(round->streams); i++) {
+        if (kw_xread_is_due(round->streams, i)) send_query(round, i);
+    }
+}
+
+static void run_on_all_streams(struct kw_stream_round *round) {
+    round->ran_transaction = true;
+    if (!round->blocks || round->client->plan.cmd->flags & KW_CMD_WRITE) {
+        run_command(round); /* which delivers nothing unless every stream has the group */
+        return;
+    }
+    kw_xread_begin_snapshot(round->streams);
+    (void)kw_xread_next(round->streams, round->started_us);
+    run_step_atomically(round);
+}
+
+/* A peek ignores CLIENT NO-TOUCH. And without locks, an explicitly strict group must be rejected before it blocks. */
+static bool needs_transaction(const struct kw_stream_round *round) {
+    const struct kw_pipeline *pipeline = round->client->pipeline;
+    if (round->may_degrade) return false;
+    return (pipeline && pipeline->no_touch) || !worker_of(round)->server->may_lock;
+}
+
+static void take_atomic_step(struct kw_stream_round *round, enum kw_xread_step step) {
+    if (step == KW_XREAD_OBSTRUCTED && round->blocks && round->may_degrade) {
+        round->has_ended = round->is_obstructed = true;
+        round->end = KW_XREAD_INCOMPLETE;
+    } else if (step == KW_XREAD_OBSTRUCTED || step == KW_XREAD_TRANSACT) {
+        run_on_all_streams(round);
+    } else if (step == KW_XREAD_DELIVER) {
+        deliver(round);
+    } else if (step == KW_XREAD_END) {
+        end_round(round);
+    } else {
+        send_queries(round);
+    }
+}
+
 static void take_step(struct kw_stream_round *round, uint64_t now_us) {
     enum kw_xread_step step = kw_xread_next(round->streams, now_us);
     if (step == KW_XREAD_PEEK) {
         send_peeks(round);
     } else if (step == KW_XREAD_PAUSE) {
         round->paused_until_us = now_us + PAUSE_US;
+    } else if (round->is_atomic) {
+        take_atomic_step(round, step);
     } else if (!round->blocks && !kw_xread_has_full_view(round->streams)) {
         run_command(round);
     } else if (step == KW_XREAD_END) {
         end_round(round);
-    } else if (!round->blocks || is_strict(round)) {
+    } else if (!round->blocks) {
         run_step_atomically(round);
     } else {
-        for (size_t i = 0; i < kw_xread_count(round->streams); i++) {
-            if (kw_xread_is_due(round->streams, i)) send_query(round, i);
-        }
+        send_queries(round);
     }
 }
 
-void kw_stream_round_begin(struct kw_stream_round *round) {
+void kw_stream_round_begin(struct kw_stream_round *round, bool is_atomic, bool is_last) {
     KW_ASSERT(round->pending == 0 && round->reply.len == 0);
-    round->has_ended = false;
+    round->has_ended = round->is_obstructed = round->ran_transaction = false;
+    round->is_atomic = is_atomic;
     round->started_us = kw_worker_now_us(worker_of(round));
-    if (!is_strict(round))
+    if (!is_atomic)
         kw_xread_begin(round->streams);
-    else if (round->client->plan.cmd->flags & KW_CMD_WRITE)
-        run_command(round); /* which delivers nothing unless every stream has the group */
+    else if (needs_transaction(round))
+        run_on_all_streams(round);
     else
-        kw_xread_begin_snapshot(round->streams);
+        kw_xread_begin_atomic(round->streams, is_last);
 }
 
 bool kw_stream_round_advance(struct kw_stream_round *round) {

@@ -18,7 +18,7 @@ enum { IDLE_US = 10 * 1000 * 1000 }; /* until unused tracking connections are cl
 struct query {
     struct kw_internal_call call;
     struct kw_tracked_key *key;
-    uint64_t number, sent_us;
+    uint64_t number, sent_us, tracker_id;
 };
 
 /* ---- Connections */
@@ -29,7 +29,7 @@ static struct kw_tracked_key *find_key(const struct kw_tracked_keys *keys, const
 }
 
 static void schedule_query(struct kw_tracked_key *key) {
-    key->due_us = 0;
+    key->due_us = key->quiet_tracker_id = 0;
     key->keys->scheduler->waits_due = true;
 }
 
@@ -101,7 +101,7 @@ struct kw_link *kw_tracked_keys_link(const struct kw_tracked_keys *keys, uint64_
 static void record_failure(struct kw_tracked_key *key) {
     uint64_t now_us = kw_worker_now_us(key->keys->scheduler->worker);
     if (!key->failed_us) key->failed_us = now_us;
-    key->answered = 0;
+    key->answered = key->quiet_tracker_id = 0;
     key->due_us = now_us + kw_order_locks_backoff_us(key->failures++);
     key->keys->scheduler->waits_due = true;
 }
@@ -127,6 +127,9 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     } else if (query->number > key->answered) { /* the slot's previous owner may reply last */
         key->answered = query->number;
         key->failed_us = key->failures = 0;
+        key->awaited_us = query->number == key->sent ? 0 : query->sent_us;
+        if (key->quiet_tracker_id != query->tracker_id) key->quiet_since = key->keys->last_query;
+        key->quiet_tracker_id = query->tracker_id;
         enum kw_tracked_type type = parse_type(text, len);
         if (type != key->type) key->length = type != KW_TRACKED_NONE;
         key->type = type;
@@ -141,10 +144,11 @@ static bool send_query(struct kw_tracked_key *key, uint64_t now_us) {
     struct kw_tracked_keys_link *tracker = kw_tracked_keys_connect(key->keys, key->slot);
     key->sent = ++key->keys->last_query;
     key->due_us = now_us + KW_TRACKED_RECHECK_US;
+    if (!key->awaited_us) key->awaited_us = now_us;
     key->tracker_id = tracker ? tracker->id : 0;
     if (!tracker || kw_key_locks_reserve(tracker->link, (int)key->slot, key->failed_us, key->failures)) return false;
     struct query *query = kw_malloc(sizeof(*query));
-    *query = (struct query){{.on_reply = on_reply}, key, key->sent, now_us};
+    *query = (struct query){{.on_reply = on_reply}, key, key->sent, now_us, tracker->id};
     int err = kw_internal_request_call(tracker->link, &query->call, "TYPE %.*s", KW_ARG(key->name));
     if (err) kw_free(query);
     key->queries += !err;

@@ -26,12 +26,15 @@ struct kw_tracked_key {
     struct kw_tracked_keys *keys;
     struct kw_arg name; /* allocated with this struct */
     unsigned slot;
-    unsigned users, queries; /* references, and queries in flight */
-    uint64_t tracker_id;     /* the connection of the last query */
-    uint64_t sent;           /* the number of that query */
-    uint64_t answered;       /* the number of the query that `type` comes from; 0 if the last one failed */
-    uint64_t due_us;         /* when to send the next query */
-    uint64_t failed_us;      /* since when the key has been locked or unreachable; 0 if it is neither */
+    unsigned users, queries;   /* references, and queries in flight */
+    uint64_t tracker_id;       /* the connection of the last query */
+    uint64_t sent;             /* the number of that query */
+    uint64_t answered;         /* the number of the query that `type` comes from; 0 if the last one failed */
+    uint64_t due_us;           /* when to send the next query */
+    uint64_t failed_us;        /* since when the key has been locked or unreachable; 0 if it is neither */
+    uint64_t awaited_us;       /* since when it has been queried without an answer, or 0 */
+    uint64_t quiet_tracker_id; /* the connection that has reported no change since an answer, or 0 */
+    uint64_t quiet_since;      /* `last_query` when that answer arrived */
     unsigned failures;
     enum kw_tracked_type type;
     uint64_t length;                      /* its elements, as last seen; at least 1 if it exists */
@@ -41,6 +44,7 @@ struct kw_tracked_key {
     uint64_t woken, woken_tracker_id;     /* `sent` and `tracker_id` when they were last woken */
     uint64_t woken_answered;              /* likewise */
     uint64_t kept_until_us;               /* it stays tracked until then, even without a user */
+    uint64_t obstructed_us;               /* since when atomic rounds have been unable to peek at the stream, or 0 */
 };
 
 /* A connection with CLIENT TRACKING, on which a node reports changed keys. stream_round.c owns the last three fields.

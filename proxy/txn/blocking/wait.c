@@ -8,8 +8,8 @@
  * verifies that the earlier keys are empty, and pops. It returns to WAITING if anything has changed. Stream readers
  * alternate between WAITING and READING. docs/internals/transactions.md explains why the steps have this order.
  *
- * A strict client skips VERIFYING, and pops or reads in a transaction on all of its keys. An XREAD starts in BEHIND if
- * earlier requests of its client are in progress.
+ * A strict client replaces VERIFYING with a transaction that locks the earlier keys, and that it shares with others.
+ * Its stream reads are atomic rounds. An XREAD starts in BEHIND if earlier requests of its client are in progress.
  *
  * A waiter that has nothing to do sleeps. A key wakes only as many as its elements can serve. A periodic scan wakes all
  * of them, to handle timeouts, disconnects and failures.
@@ -28,6 +28,8 @@
 #include "base/resp/resp.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/txn/blocking/xread.h"
+#include "cluster/txn/wire/error.h"
+#include "proxy/core/consistency.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -38,6 +40,7 @@
 #include "proxy/request/blocking/unblock.h"
 #include "proxy/request/durable/level.h"
 #include "proxy/request/reply/async.h"
+#include "proxy/txn/blocking/shared_pop.h"
 #include "proxy/txn/blocking/stream_round.h"
 #include "proxy/txn/blocking/tracked_keys.h"
 #include "proxy/txn/jobs/job.h"
@@ -51,6 +54,7 @@ enum {
     STALL_US = 100 * 1000,             /* clients that make no progress for this long can be overtaken */
     SCAN_US = 5,                       /* between scans for timeouts, for each waiter */
     MAX_FAILED_POPS = 3,               /* before a pop locks the earlier keys */
+    OUTAGE_US = 1000 * 1000,           /* a shard that is unavailable for this long stays down; a failover is faster */
     KEEP_STREAMS_US = 5 * 1000 * 1000, /* a reader of many streams usually returns, and tracking costs a command each */
 };
 
@@ -70,6 +74,7 @@ struct wait {
     struct kw_args args;          /* the keys, then the remaining arguments */
     enum { WAITING, PEEKED, VERIFYING, POPPING, READING, BEHIND } state;
     struct kw_stream_round round; /* with spec.streams */
+    struct kw_shared_pop_member member;
     uint64_t ticket;
     uint64_t since;      /* it needs newer answers than that of this query; see tracked_keys.h */
     size_t chosen;       /* index of the key that it has last peeked at */
@@ -84,6 +89,10 @@ struct wait {
     unsigned pending;    /* its own queries in flight */
     unsigned failed_pops;
     bool is_awake;
+    bool may_degrade; /* it is strict only by default */
+    bool is_degraded; /* so it acts like a per-slot client, because the cluster cannot serve it otherwise */
+    bool is_closing;  /* it is strict, and its deadline has passed */
+    bool pops_all;    /* its pop has all of its keys, so nil proves that they were empty at once */
     bool saw_locks;   /* the chosen key's slot had locks at the peek */
     bool takes_locks; /* its pop is a transaction on the chosen key and all earlier ones */
     bool failed;      /* a key is unavailable */
@@ -105,6 +114,7 @@ struct kw_txn_waits {
     size_t count;
     uint64_t scan_us; /* when to wake all waiters */
     struct kw_tracked_keys keys;
+    struct kw_shared_pops pops;
     uint64_t last_ticket;
 };
 
@@ -113,7 +123,12 @@ static uint64_t now_us(const struct wait *wait) {
 }
 
 static bool is_strict(const struct wait *wait) {
-    return wait->client->plan.flags & KW_REQF_STRICT;
+    return wait->client->plan.flags & KW_REQF_STRICT && !wait->is_degraded;
+}
+
+/* Returns true if something that began at `since_us` has lasted longer than a failover. 0 means that it is over. */
+static bool is_outage(const struct wait *wait, uint64_t since_us) {
+    return since_us && now_us(wait) - since_us >= MIN(OUTAGE_US, kw_request_timeout_us(wait->scheduler->worker) / 2);
 }
 
 /* Ignores all answers that have been requested so far. */
@@ -256,10 +271,10 @@ static bool poll_disconnected(struct wait *wait) {
     return wait->hung_up;
 }
 
-/* Makes WAIT cover XREADGROUP. The scheduler does that for a pop. */
-static void record_group_reads(const struct wait *wait) {
+/* Makes WAIT cover a write that the scheduler has not recorded for this client. */
+static void record_write(const struct wait *wait) {
     struct kw_pipeline *pipeline = wait->client->pipeline;
-    if (!pipeline || !wait->spec.streams || !(wait->client->plan.cmd->flags & KW_CMD_WRITE)) return;
+    if (!pipeline || !(wait->client->plan.cmd->flags & KW_CMD_WRITE)) return;
     for (size_t i = 0; i < wait->spec.source_count; i++) {
         pipeline->written.ranges |= kw_slot_range_bit(wait->sources[i].key->slot);
         kw_written_add_slot(&pipeline->written, (int)wait->sources[i].key->slot);
@@ -273,7 +288,7 @@ static void finish_wait(struct wait *wait, struct kw_str *reply) {
     if (wait->is_awake) TAILQ_REMOVE(&scheduler->waits->awake, wait, awake_entry);
     KW_ASSERT(scheduler->waits->count > 0);
     scheduler->waits->count--;
-    record_group_reads(wait);
+    if (wait->spec.streams) record_write(wait);
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     if (reply)
         kw_async_finish(scheduler->worker, wait->client, reply);
@@ -406,10 +421,16 @@ static bool has_other_type(const struct wait *wait, const struct kw_tracked_key 
 static void on_popped(void *ctx, struct kw_str *reply) {
     struct wait *wait = ctx;
     struct kw_tracked_key *key = wait->sources[wait->chosen].key;
+    if (is_strict(wait) && wait->may_degrade && wait->takes_locks &&
+        kw_txn_error_lacks_locks(reply->data, reply->len)) {
+        wait->is_degraded = true;
+        wait->state = WAITING;
+        return;
+    }
     /* The key is probably empty now, so the next waiter need not peek at it. */
     if (is_nil(reply) || key->length <= wait->spec.wanted) kw_tracked_keys_forget(key);
     if (is_nil(reply)) {
-        wait->empty_us = wait->attempt_us;
+        if (wait->pops_all) wait->empty_us = wait->attempt_us;
         wait->state = WAITING;
         wait->failed_pops++;
         wait->queued = true; /* so that it does not lose to a newer client again */
@@ -423,6 +444,38 @@ static void on_popped(void *ctx, struct kw_str *reply) {
         finish_wait(wait, reply);
 }
 
+static void on_shared_pop(struct kw_shared_pop_member *member, struct kw_str *reply) {
+    struct wait *wait = KW_CONTAINER_OF(member, struct wait, member);
+    wait->scheduler->waits_due = true;
+    if (reply) {
+        record_write(wait);
+        on_popped(wait, reply);
+        return;
+    }
+    kw_tracked_keys_forget(wait->sources[wait->chosen].key);
+    wait->state = WAITING;
+    wait->queued = true;
+}
+
+/* A client with CLIENT TRACKING needs its own connection, and a COUNT may be invalid. */
+static bool can_share_pop(const struct wait *wait) {
+    const struct kw_pipeline *pipeline = wait->client->pipeline;
+    if (!pipeline || pipeline->tracking || pipeline->no_touch || wait->client->replay.is_outdated) return false;
+    return is_strict(wait) && wait->takes_locks && wait->spec.has_numkeys && wait->spec.tail_count == 1;
+}
+
+/* Returns false if the waiter must try again after the transaction of other clients. */
+static bool start_pop(struct wait *wait, const struct kw_shared_pop_command *command) {
+    if (can_share_pop(wait)) return kw_shared_pop_join(&wait->scheduler->waits->pops, &wait->member, command);
+    struct kw_txn_job job = {
+        .program.resp = kw_request_resp(wait->client), .client = wait->client, .on_reply = on_popped, .ctx = wait};
+    kw_txn_program_add_command(&job.program, kw_command_resolve(command->argv, command->argc), command->argv,
+                               command->argc);
+    kw_txn_program_expect_missing(&job.program, command->skipped, command->skipped_count);
+    kw_txn_job_start(wait->scheduler->worker, &job);
+    return true;
+}
+
 /* Returns true if a key before the chosen one is in another slot, so that no single command covers both. */
 static bool skips_other_slots(const struct wait *wait) {
     for (size_t i = 0; i < wait->chosen; i++) {
@@ -431,34 +484,44 @@ static bool skips_other_slots(const struct wait *wait) {
     return false;
 }
 
+/* Copies the keys in this range, except for the sources of another type. Returns their number. */
+static size_t list_keys(const struct wait *wait, size_t first, size_t end, struct kw_arg *keys) {
+    size_t count = 0;
+    for (size_t i = first; i < end; i++) {
+        bool is_ignored =
+            i != wait->chosen && i < wait->spec.source_count && has_other_type(wait, wait->sources[i].key);
+        if (!is_ignored) keys[count++] = wait->spec.keys[i];
+    }
+    return count;
+}
+
 /*
- * Runs the nonblocking command on the chosen key alone if it is conditional, and otherwise on all keys up to it. For a
- * strict client, it has the later keys too, so that nil proves that all were empty at once.
+ * Runs the nonblocking command on all keys up to the chosen one. A conditional pop has only that key. Its condition is
+ * the key's version after VERIFYING, or for a strict client, that the earlier keys are missing.
  */
 static void pop(struct wait *wait) {
     const struct kw_txn_wait_spec *spec = &wait->spec;
-    struct kw_arg *argv = kw_calloc(3 + spec->key_count + spec->tail_count, sizeof(*argv));
-    struct kw_txn_job job = {
-        .program.resp = kw_request_resp(wait->client), .client = wait->client, .on_reply = on_popped, .ctx = wait};
-    size_t argc = 1 + spec->has_numkeys;
+    struct kw_arg *skipped = kw_calloc(3 + 2 * spec->key_count + spec->tail_count, sizeof(*skipped));
+    struct kw_arg *argv = skipped + spec->key_count;
+    size_t argc = 1 + spec->has_numkeys, skipped_count = 0;
     char count[24], condition[40];
-    size_t end = spec->has_numkeys && !is_strict(wait) ? wait->chosen + 1 : spec->key_count;
-    for (size_t i = wait->state == VERIFYING ? wait->chosen : 0; i < end; i++) {
-        bool is_ignored = i != wait->chosen && i < spec->source_count && has_other_type(wait, wait->sources[i].key);
-        if (!is_ignored) argv[argc++] = spec->keys[i];
-    }
+    bool expects_missing = is_strict(wait) && wait->takes_locks && !wait->pops_all;
+    size_t first = expects_missing || wait->state == VERIFYING ? wait->chosen : 0;
+    size_t end = spec->has_numkeys && !wait->pops_all ? wait->chosen + 1 : spec->key_count;
+    if (expects_missing) skipped_count = list_keys(wait, 0, first, skipped);
+    argc += list_keys(wait, first, end, argv + argc);
     argv[0] = (struct kw_arg){spec->name, strlen(spec->name)};
     if (spec->has_numkeys) argv[1] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", argc - 2)};
     for (size_t i = 0; i < spec->tail_count; i++) argv[argc++] = spec->tail[i];
     if (wait->state == VERIFYING)
         argv[argc++] = (struct kw_arg){
             condition, (size_t)snprintf(condition, sizeof(condition), "KW.VERSION:%lld", wait->version)};
-    kw_txn_program_add_command(&job.program, kw_command_resolve(argv, argc), argv, argc);
-    kw_free(argv);
+    bool has_started = start_pop(wait, &(struct kw_shared_pop_command){argv, skipped, argc, skipped_count});
+    kw_free(skipped);
+    if (!has_started) return;
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     wait->state = POPPING;
     wait->stalled_us = 0;
-    kw_txn_job_start(wait->scheduler->worker, &job);
 }
 
 /* Returns true if each key in the range has a new enough answer. Otherwise, requests those that are missing. */
@@ -473,20 +536,22 @@ static bool has_answers(struct wait *wait, size_t first, size_t end) {
 
 /*
  * Returns true for a new command that must run once before it blocks. Only a node can check arguments such as the
- * directions of BLMOVE. And an element that moves between the keys can escape separate queries of all of them.
+ * directions of BLMOVE. And an explicitly strict client must be rejected at once if the cluster cannot take locks.
  */
 static bool needs_first_pop(const struct wait *wait) {
     if (wait->tried || wait->failed_pops > 0) return false;
-    return is_strict(wait) || (wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0);
+    if (is_strict(wait) && !wait->may_degrade && !wait->scheduler->worker->server->may_lock) return true;
+    return wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0;
 }
 
-/* Pops although no key is known to have an element. Returns false if all keys have other types. */
-static bool pop_without_peek(struct wait *wait) {
+/* Pops from the first key, or else from all of them. Returns false if all keys have other types. */
+static bool pop_without_peek(struct wait *wait, bool pops_all) {
     size_t first = 0;
     while (first < wait->spec.source_count && has_other_type(wait, wait->sources[first].key)) first++;
     if (first == wait->spec.source_count) return false;
     wait->chosen = first;
-    wait->takes_locks = is_strict(wait);
+    wait->state = WAITING;
+    wait->takes_locks = wait->pops_all = pops_all;
     wait->attempt_us = now_us(wait);
     pop(wait);
     return true;
@@ -496,9 +561,25 @@ static bool pop_without_peek(struct wait *wait) {
 static void wait_for_elements(struct wait *wait, bool is_known) {
     wait->stalled_us = 0;
     if (!wait->tried && !has_answers(wait, 0, wait->spec.source_count)) return;
-    if (needs_first_pop(wait) && pop_without_peek(wait)) return;
+    if (needs_first_pop(wait) && pop_without_peek(wait, is_strict(wait) && !wait->may_degrade)) return;
     wait->queued = wait->tried = true;
     if (is_known) wait->failed_pops = 0; /* a failed pop has discarded the answer for its key */
+}
+
+/* Returns since when the waiter's least responsive key has been without an answer, or 0. */
+static uint64_t awaited_us(const struct wait *wait) {
+    uint64_t oldest_us = 0;
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        uint64_t since_us = wait->sources[i].key->awaited_us;
+        if (since_us && (!oldest_us || since_us < oldest_us)) oldest_us = since_us;
+    }
+    return oldest_us;
+}
+
+/* Returns false if a transaction on all keys might wait for a shard that the client can do without. */
+static bool has_all_shards(const struct wait *wait) {
+    uint64_t since_us = awaited_us(wait);
+    return !wait->may_degrade || !since_us || now_us(wait) - since_us < STALL_US / 2;
 }
 
 /* Returns true if a waiter that has peeked at its chosen key can pop from it now. */
@@ -506,7 +587,9 @@ static bool is_verified(struct wait *wait) {
     if (wait->state == PEEKED) {
         bool skips = skips_other_slots(wait);
         bool may_verify = wait->version && wait->failed_pops < MAX_FAILED_POPS;
-        wait->takes_locks = is_strict(wait) || (skips && !may_verify);
+        /* An element that keeps moving between the keys could escape every pop that leaves one out. */
+        wait->pops_all = is_strict(wait) && wait->failed_pops >= MAX_FAILED_POPS && has_all_shards(wait);
+        wait->takes_locks = wait->pops_all || (skips && (is_strict(wait) || !may_verify));
         if (!skips || wait->takes_locks) return true;
         /* A script that still holds the chosen key may not have locked an earlier one yet. */
         if (wait->saw_locks && !has_answers(wait, wait->chosen, wait->chosen + 1)) return false;
@@ -545,6 +628,35 @@ static void drive_pop(struct wait *wait) {
     if (!wait->failed_us || now_us(wait) - wait->failed_us < STALL_US) key->claimed += wait->spec.wanted;
 }
 
+/*
+ * Returns true if all keys were empty at one moment after the query `since`. Otherwise, requests the answers that can
+ * prove it. Separate answers do not, because an element that moves between the keys can escape them. So each key needs
+ * one from before that moment and one from after it, and its node must have reported no change in between.
+ */
+static bool were_all_empty(struct wait *wait) {
+    bool is_quiet = true;
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        const struct kw_tracked_key *key = wait->sources[i].key;
+        is_quiet &= key->quiet_tracker_id && !is_ready(wait, key);
+    }
+    for (size_t i = 0; is_quiet && i < wait->spec.source_count; i++)
+        wait->since = MAX(wait->since, wait->sources[i].key->quiet_since);
+    return has_answers(wait, 0, wait->spec.source_count) && is_quiet;
+}
+
+/* If the keys keep changing, a transaction on all of them ends the wait. */
+static void time_out_pop(struct wait *wait) {
+    bool gives_up = wait->may_degrade && is_outage(wait, awaited_us(wait));
+    wait->failed = false;
+    if (gives_up || were_all_empty(wait)) {
+        finish_empty(wait);
+    } else if (now_us(wait) - wait->spec.deadline_us >= STALL_US && has_all_shards(wait)) {
+        if (!pop_without_peek(wait, true)) finish_empty(wait);
+    } else {
+        drive_pop(wait);
+    }
+}
+
 /* ---- Streams */
 
 enum { CLAIM_POLL_US = 100 * 1000, POLL_US_PER_STREAM = 10 };
@@ -566,13 +678,39 @@ static void begin_round(struct wait *wait) {
     for (size_t i = 0; i < wait->spec.source_count; i++) wait->sources[i].answered = wait->sources[i].key->answered;
     if (wait->tried) kw_xread_set_blocked(wait->spec.streams);
     wait->state = READING;
-    kw_stream_round_begin(&wait->round);
+    wait->is_degraded = false;
+    kw_stream_round_begin(&wait->round, is_strict(wait), now_us(wait) >= wait->spec.deadline_us);
     wait->scheduler->waits_due |= kw_stream_round_advance(&wait->round);
+}
+
+/* Notes which streams have kept the round from being atomic. Returns true if one of them stays unavailable. */
+static bool record_obstructions(const struct wait *wait) {
+    bool is_lasting = false;
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        struct kw_tracked_key *key = wait->sources[i].key;
+        if (!wait->round.is_obstructed || !kw_xread_is_unavailable(wait->spec.streams, i)) {
+            key->obstructed_us = 0;
+            continue;
+        }
+        if (!key->obstructed_us) key->obstructed_us = wait->round.started_us;
+        key->kept_until_us = now_us(wait) + KEEP_STREAMS_US; /* so that the client's next command need not wait */
+        is_lasting |= is_outage(wait, key->obstructed_us);
+    }
+    return is_lasting;
+}
+
+/* Returns true once the round has ended. An atomic one continues without the streams that stay unavailable. */
+static bool advance_round(struct wait *wait) {
+    if (!kw_stream_round_advance(&wait->round)) return false;
+    if (!wait->round.is_atomic || !record_obstructions(wait)) return true;
+    kw_stream_round_begin(&wait->round, false, false);
+    return kw_stream_round_advance(&wait->round);
 }
 
 /* Returns true if the round has completed the command. */
 static bool end_round(struct wait *wait) {
     wait->state = WAITING;
+    wait->is_degraded = !wait->round.is_atomic;
     if (wait->round.end == KW_XREAD_REPLY) {
         finish_wait(wait, &wait->round.reply);
         return true;
@@ -593,7 +731,7 @@ static bool end_round(struct wait *wait) {
  * query on its connection. A transaction could overtake it and miss an entry in between, so it waits for the answer.
  */
 static bool has_changed(const struct wait *wait, const struct kw_wait_source *source) {
-    return is_strict(wait) ? source->key->answered > source->answered : source->key->sent > wait->since;
+    return wait->round.ran_transaction ? source->key->answered > source->answered : source->key->sent > wait->since;
 }
 
 static void drive_streams(struct wait *wait) {
@@ -609,19 +747,22 @@ static bool is_idle(const struct wait *wait) {
     return wait->pending == 0 && wait->state != POPPING && wait->state != READING && wait->state != BEHIND;
 }
 
-/* The report of a write can arrive after the deadline, although the write was in time. A strict client tries again. */
+/* The report of a write can arrive after the deadline, although the write was in time. A strict client looks again. */
 static void time_out_strictly(struct wait *wait) {
-    bool tries_again = wait->empty_us < wait->spec.deadline_us && !poll_disconnected(wait);
-    if (tries_again && wait->spec.streams) {
-        if (now_us(wait) >= wait->retry_us) begin_round(wait);
-    } else if (!tries_again || !pop_without_peek(wait)) {
+    if (!wait->is_closing) require_new_answers(wait);
+    wait->is_closing = true;
+    if (wait->empty_us >= wait->spec.deadline_us) {
         finish_empty(wait);
+    } else if (!wait->spec.streams) {
+        time_out_pop(wait);
+    } else if (now_us(wait) >= wait->retry_us && !poll_disconnected(wait)) {
+        begin_round(wait);
     }
 }
 
 static void drive(struct wait *wait) {
     if (wait->state == BEHIND) await_earlier_requests(wait);
-    if (wait->state == READING && kw_stream_round_advance(&wait->round) && end_round(wait)) return;
+    if (wait->state == READING && advance_round(wait) && end_round(wait)) return;
     if (!is_idle(wait)) {
         if (!wait->spec.streams) wait->sources[wait->chosen].key->claimed += wait->spec.wanted;
         return;
@@ -706,7 +847,7 @@ static void wake_waiters(struct kw_txn_waits *waits, uint64_t now) {
 
 /* Returns true if only a change of one of its keys, or a deadline, can give the waiter something to do. */
 static bool can_sleep(const struct wait *wait) {
-    if (!wait->tried || wait->state != WAITING) return false;
+    if (!wait->tried || wait->is_closing || wait->state != WAITING) return false;
     if (!wait->queued && !wait->spec.streams) return false;
     bool is_retrying = wait->failed || wait->failed_pops > 0 || wait->retry_us > now_us(wait);
     return !is_retrying && !is_disconnected(wait);
@@ -733,6 +874,7 @@ uint64_t kw_txn_wait_drive(struct kw_txn_scheduler *scheduler) {
         next = TAILQ_NEXT(wait, awake_entry);
         drive(wait);
     }
+    kw_shared_pop_start_all(&waits->pops, scheduler->worker);
     uint64_t due_us = kw_tracked_keys_query(&waits->keys);
     for (struct wait *wait = TAILQ_FIRST(&waits->awake); wait; wait = next) {
         next = TAILQ_NEXT(wait, awake_entry);
@@ -743,7 +885,7 @@ uint64_t kw_txn_wait_drive(struct kw_txn_scheduler *scheduler) {
         if (wait->retry_us > now_us(wait)) due_us = MIN(due_us, wait->retry_us);
         if (can_sleep(wait)) {
             put_to_sleep(waits, wait);
-        } else if (wait->tried) {
+        } else if (wait->tried && !wait->is_closing) {
             due_us = MIN(due_us, wait->spec.deadline_us);
         }
     }
@@ -813,6 +955,8 @@ void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, cons
     }
     wait->scheduler = scheduler;
     wait->client = client;
+    wait->member = (struct kw_shared_pop_member){.client = client, .on_reply = on_shared_pop};
+    wait->may_degrade = !client->pipeline || !kw_consistency_is_explicit(client->pipeline);
     wait->tried = client->blocking.has_blocked;
     client->blocking.wait_kib = MIN(estimate_kib(spec), 0xffffff) & 0xffffff;
     wait->ticket = ++scheduler->waits->last_ticket;
@@ -827,8 +971,11 @@ void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, cons
         TAILQ_INSERT_TAIL(&key->sources, &wait->sources[i], entry);
         key->readers += spec->streams != NULL;
     }
-    wait->round = (struct kw_stream_round){
-        .keys = &scheduler->waits->keys, .client = client, .streams = spec->streams, .blocks = spec->source_count > 0};
+    wait->round = (struct kw_stream_round){.keys = &scheduler->waits->keys,
+                                           .client = client,
+                                           .streams = spec->streams,
+                                           .blocks = spec->source_count > 0,
+                                           .may_degrade = wait->may_degrade};
     if (!spec->streams)
         require_new_answers(wait);
     else if (!wait->round.blocks)

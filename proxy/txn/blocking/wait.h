@@ -1,7 +1,8 @@
 /*
  * Blocking commands with keys in several slots: BLPOP a b and other pops, and XREAD across slots (also XREADGROUP). No
  * single node can wait for all the keys, so the proxy does (tracked_keys.h). When one exists, it runs the nonblocking
- * form of the command on that key. Such pops run concurrently, and take no locks unless the client is strict.
+ * form of the command on that key. Such pops run concurrently, and take no locks unless a strict client skips
+ * a key.
  *
  * A read of many streams without BLOCK runs here too. It has no sources and the deadline 0, and takes one round.
  *

@@ -8,7 +8,6 @@
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
 #include "cluster/txn/blocking/xread.h"
-#include "proxy/core/consistency.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
@@ -148,7 +147,7 @@ static bool parse(const struct kw_command *cmd, const struct kw_arg *argv, size_
 static bool skips_idle_streams(const struct kw_call *call) {
     const struct kw_pipeline *pipeline = &call->session->pipeline;
     if (kw_xread_command_streams(call->cmd, call->argv, call->argc) < KW_WAIT_MANY_STREAMS) return false;
-    if (kw_consistency_is_strict(pipeline) || pipeline->tracking || pipeline->no_touch) return false;
+    if (pipeline->tracking || pipeline->no_touch) return false;
     /* Whether a write is rejected must not depend on the streams that have entries. */
     if (call->cmd->flags & KW_CMD_WRITE) return pipeline->worker->server->may_lock;
     return kw_key_locks_have_module(pipeline->worker);

@@ -37,6 +37,7 @@ static bool choose_home(struct kw_txn_scheduler *scheduler, struct kw_txn_job *j
     struct kw_txn_program *program = &job->program;
     if (kw_txn_program_is_lone_script(program)) return kw_script_strategy_choose(scheduler->worker, job, options);
     if (program->needs_hops || job->watches) return false;
+    if (program->has_condition) return true; /* only its first key is written */
     size_t hottest = kw_txn_hot_key_find(scheduler->worker, program);
     if (hottest != SIZE_MAX) program->home_key = hottest;
     return true;

@@ -40,6 +40,13 @@ class BlockingOrder(harness.ProxyTest):
             with proxy.client() as c:
                 wait_until(lambda: c("SMOVE", *self.keys[:2], "x") == 0, what="cross-slot writes to be enabled")
 
+    def per_slot_client(self, proxy):
+        """Only such a client pops without locking the keys that it skips."""
+        client = proxy.client()
+        self.addCleanup(client.close)
+        client.ok("KEYWAY", "CONSISTENCY", "PER-SLOT")
+        return client
+
     def queue_length(self, key):
         with self.cluster.owner(harness.slot_of(key)).client() as node:
             return node("KW.QUEUE", "PEEK", 0, key)[1]
@@ -159,7 +166,7 @@ class BlockingOrder(harness.ProxyTest):
             counts.update({name[8:]: int(value[6:].split(",")[0]) for name, value in node.info("commandstats").items()})
         return counts
 
-    def test_consumers_of_a_backlog_do_not_wait_for_each_other(self):
+    def test_per_slot_consumers_of_a_backlog_do_not_wait_for_each_other(self):
         a, b, c = self.keys
         words = sorted([*range(4 * CLIENTS)] * 2)
         for fill, plain, pop in (
@@ -170,7 +177,7 @@ class BlockingOrder(harness.ProxyTest):
             ("ZADD", "zmpop", ("BZMPOP", 0, 3, a, b, c, "MAX", "COUNT", 2)),
         ):
             self.c.ok(fill, c, *words)
-            node, clients = self.cluster.owner(harness.slot_of(c)), [self.client() for _ in range(CLIENTS)]
+            node, clients = self.cluster.owner(harness.slot_of(c)), [self.per_slot_client(self.proxy) for _ in range(CLIENTS)]
             before = self.node_commands()
             self.addCleanup(node, "CLIENT", "UNPAUSE")
             node("CLIENT", "PAUSE", 60000, "WRITE")
@@ -184,8 +191,12 @@ class BlockingOrder(harness.ProxyTest):
             self.c.ok("DEL", c)
 
     def test_a_job_wakes_one_idle_worker(self):
-        queues = [self.cluster.key(number % 3, n=number) for number in range(7)]
-        proxy = self.start_proxy({**self.DIRECTIVES, "workers": 1})
+        self.assertLessEqual(self.commands_per_job("per-slot"), 40)
+        self.assertLessEqual(self.commands_per_job("strict"), 60)
+
+    def commands_per_job(self, consistency):
+        queues = [self.cluster.key(number % 3, consistency, n=number) for number in range(7)]
+        proxy = self.start_proxy({**self.DIRECTIVES, "workers": 1, "consistency": consistency})
         workers, costs = [self.block(proxy, queues[-1], "BRPOP", *queues, 0) for _ in range(10)], []
         for worker in workers[:3]:  # the minimum excludes periodic queries
             before = self.node_commands()
@@ -195,7 +206,7 @@ class BlockingOrder(harness.ProxyTest):
             wait_until(lambda: proxy.info("clients")["blocked_clients"] == "10", what="the worker to block again")
             used = self.node_commands() - before
             costs.append(sum(used[name] for name in used if name.split("|")[0] not in ("info", "cluster", "ping", "kw.slots")))
-        self.assertLessEqual(min(costs), 40)
+        return min(costs)
 
     def test_pops_never_see_half_of_a_transaction(self):
         """Each transaction pushes to both lists, and the first one has priority, so that one can never be longer."""
@@ -215,12 +226,12 @@ class BlockingOrder(harness.ProxyTest):
         self.assertEqual([pair for pair in lengths if pair[0] > pair[1]], [])
 
     def interrupt_pop(self, command, fill, *rounds):
-        """Blocks a client, and wakes it with `fill`. Runs each round of commands after it has found its first key empty, and
-        before it pops. Returns its reply and the number of steps on the first key's node."""
+        """Blocks a per-slot client, and wakes it with `fill`. Runs each round of commands after it has found its first key empty,
+        and before it pops. Returns its reply and the number of steps on the first key's node."""
         a, b, _ = self.keys
         first, second = (self.cluster.owner(harness.slot_of(key)) for key in (a, b))
         if not hasattr(self, "single"):
-            self.single = self.start_proxy({**self.DIRECTIVES, "workers": 1})
+            self.single = self.start_proxy({**self.DIRECTIVES, "workers": 1, "consistency": "per-slot"})
             for process in (first.proc, self.single.proc):
                 self.addCleanup(process.send_signal, signal.SIGCONT)
             with self.single.client() as c:

@@ -99,11 +99,13 @@ class Default(StreamTest):
 
     @pytest.mark.core
     @pytest.mark.long
-    def test_transactions_are_rarely_torn(self):
+    def test_transactions_are_rarely_torn_per_slot(self):
+        self.configure(self.proxy, "consistency", "per-slot")
         self.assertLessEqual(sum(self.count_torn(head) for head in (GROUP, ("XREAD",)) * 2), 30)
 
     @pytest.mark.core
     def test_last_id_is_resolved_with_the_earlier_commands(self):
+        self.configure(self.proxy, "consistency", "per-slot")
         slow = self.node_of("c")
         self.addCleanup(slow, "CLIENT", "UNPAUSE")
         for keys in (["a"], ["b", "a"], [*MANY, "a"]):
