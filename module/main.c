@@ -8,6 +8,8 @@
 #include <string.h>
 
 #include "base/module_version.h"
+#include "module/batch/node/key_ages.h"
+#include "module/batch/server/part_server.h"
 #include "module/commands.h"
 #include "module/families/families.h"
 #include "module/families/family_move.h"
@@ -75,6 +77,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
         kw_server_pause_on_loop();
         kw_filter_on_loop();
     }
+    kw_part_server_on_loop(context);
     bool has_all_locks = kw_step_server_run_guard(context, false);
     kw_stall_on_loop(after_sleep);
     kw_output_delay_on_loop(after_sleep);
@@ -128,6 +131,7 @@ static void on_timer(rm_context *context) {
     kw_lease_on_cron();
     kw_step_server_on_cron();
     (void)kw_step_server_run_guard(context, true);
+    kw_part_server_on_cron(context);
     kw_field_expiry_tick(context);
     kw_used_databases_tick();
     kw_followed_keys_tick();
@@ -139,6 +143,7 @@ static void on_timer(rm_context *context) {
 /* The node has another role, or other data. */
 static void start_term(void) {
     kw_step_server_on_new_term();
+    kw_part_server_on_new_term();
     kw_stable_slots_forget();
     forget_copies();
     kw_module_families_are_stale = true;
@@ -157,6 +162,7 @@ static void on_role_change(rm_context *context) {
     kw_event_markers_publish_on(context, KW_TEXT(KW_MARKER_CHANNEL),
                                 kw_context_is_replica() ? KW_TEXT("role replica") : KW_TEXT("role primary"));
     kw_step_server_review_guard(context);
+    kw_part_server_on_loop(context); /* the next command could evict a record */
 }
 
 static void on_loading(uint64_t phase) {
@@ -207,6 +213,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_LOADING: on_loading(phase); break;
     case RM_EVENT_FLUSH:
         kw_step_server_on_flush();
+        kw_part_server_on_flush();
         kw_internal_keys_clear();
         kw_module_marks_on_flush();
         kw_seal_replica_on_flush();
@@ -255,15 +262,22 @@ static int on_key_event(rm_context *context, int type, const char *event, rm_str
     if (kw_lock_index_is_removal_event(type, event)) kw_internal_keys_remove(kw_text_of(key));
     kw_field_expiry_on_key_event(context, event, key);
     if (type == RM_ON_EVICTED) kw_slot_copies_on_eviction(kw_text_of(key));
+    kw_part_server_on_key_event(context, type, event, kw_text_of(key));
     if (kw_step_server_on_key_event(context, type, event, kw_text_of(key))) return RM_OK; /* its slot stays locked */
     return kw_lock_index_on_key_event(context, type, event, key);
 }
 
-static int on_new_key(rm_context *context KW_UNUSED, int type KW_UNUSED, const char *event KW_UNUSED, rm_string *key) {
+static int on_new_key(rm_context *context, int type KW_UNUSED, const char *event KW_UNUSED, rm_string *key) {
     kw_creation_log_add(key);
     kw_internal_keys_add(kw_text_of(key));
     kw_step_server_on_new_key(key);
+    kw_part_server_on_new_key(context, kw_text_of(key));
     return RM_OK;
+}
+
+static void on_atomic_import(int first_slot, int last_slot) {
+    kw_shard_messages_on_atomic_import(first_slot, last_slot);
+    kw_key_ages_reset_all();
 }
 
 static bool subscribe(rm_context *context) {
@@ -306,7 +320,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
         kw_module_wait_queue_owes_element});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
-    options |= kw_atomic_migration_init(context, kw_shard_messages_on_atomic_import);
+    options |= kw_atomic_migration_init(context, on_atomic_import);
     rm.SetModuleOptions(context, options);
     bool ready = kw_module_commands_register(context) && kw_yield_guard_init(context) && subscribe(context) &&
                  rm.RegisterCommandFilter(context, kw_filter_run, 0);

@@ -10,6 +10,7 @@
 
 #include "base/seal_wire.h"
 #include "cluster/stream_peek.h"
+#include "module/batch/node/part_index.h"
 #include "module/families/families.h"
 #include "module/lease/fence.h"
 #include "module/lib/builder.h"
@@ -188,6 +189,10 @@ static struct finding peek_at(struct peek *peek, rm_string *name, struct kw_text
     if (kw_lock_index_has_slot(slot) && kw_lock_index_has_key(slot, name)) {
         found.result = kw_lock_index_age_ms(slot) < KW_PEEK_LOCK_WAIT_MS ? KW_PEEK_LOCKED : KW_PEEK_STALLED;
         return found;
+    }
+    if (kw_part_index_has_key(slot, kw_text_of(name), false, false)) {
+        bool is_recent = kw_part_index_age_ms(slot, kw_text_of(name)) < KW_PEEK_LOCK_WAIT_MS;
+        return (struct finding){.result = is_recent ? KW_PEEK_LOCKED : KW_PEEK_STALLED};
     }
     if (kw_text_equals(id, KW_TEXT(">"))) return peek_for_group(peek, name);
 

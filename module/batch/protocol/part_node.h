@@ -1,6 +1,6 @@
 /*
  * What a node remembers about the parts of queued batches, and the table of functions through which it reaches the
- * server. server/part_server.c fills that for a real one, and the simulator (tests/unit/cluster/test_batch_sim.c)
+ * server. server/part_server.c fills that for a real one, and the simulator (tests/unit/module/test_batch_sim.c)
  * supplies its own. Of the module API, this directory uses only memory and strings. Main thread only.
  */
 #pragma once
@@ -175,8 +175,8 @@ static inline int kw_part_node_slot_of(uint32_t scope) {
     return (int)(scope & KW_SCOPE_SLOT_MASK);
 }
 
-/* Returns true if a tombstone for this ID may have expired. */
-static inline bool kw_part_node_is_late(const struct kw_part_node *node, struct kw_batch_id id) {
+/* Returns the age of an ID by this node's clock, or 0 if it is in the future. */
+static inline uint64_t kw_part_node_age_ms(const struct kw_part_node *node, struct kw_batch_id id) {
     uint64_t now_us = node->server->wall_us();
-    return now_us > id.timestamp_us && now_us - id.timestamp_us >= (uint64_t)KW_BATCH_LATE_MS * 1000;
+    return now_us > id.timestamp_us ? (now_us - id.timestamp_us) / 1000 : 0;
 }

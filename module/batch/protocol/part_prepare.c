@@ -109,7 +109,7 @@ static void refuse_all(struct kw_part_buffer *refusal, enum kw_batch_refusal cau
  */
 static void check_timestamp(struct admission *a) {
     struct kw_batch_id id = a->part->header.name.id;
-    bool is_late = kw_part_node_writes(a->part) && kw_part_node_is_late(a->node, id);
+    bool is_late = kw_part_node_writes(a->part) && kw_part_node_age_ms(a->node, id) >= KW_BATCH_LATE_MS;
     if (!is_late && !kw_batch_wire_is_older(id, a->youngest_holder)) return;
 
     uint64_t timestamp_us = a->node->server->wall_us();

@@ -333,13 +333,13 @@ static void check_record(struct kw_part_node *node, struct kw_queued_part *part)
     }
 }
 
-/* A proxy's clock can be ahead. Its tombstone then stays until this node would refuse the prepare as late. */
+/* A proxy's clock can be ahead. Its tombstone then stays until a successor, too, would find the prepare late. */
 static void expire_oldest(struct kw_part_node *node) {
     uint64_t now_ms = node->server->now_ms();
     struct kw_queued_part *part = TAILQ_FIRST(&node->expiring);
     for (int i = 0; part && i < MAX_CHECKS_PER_TICK && now_ms - part->changed_ms >= KW_BATCH_TOMBSTONE_MS; i++) {
         struct kw_queued_part *next = TAILQ_NEXT(part, of_kind);
-        if (kw_part_node_is_late(node, part->header.name.id))
+        if (kw_part_node_age_ms(node, part->header.name.id) >= KW_BATCH_TOMBSTONE_MS)
             kw_part_store_remove(node, part);
         else
             change_list(node, part, part->state);
