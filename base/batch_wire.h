@@ -74,6 +74,7 @@ enum kw_batch_entry_flag {
     KW_ENTRY_JOINED = 1 << 1, /* it is atomic with the entry before it, so no blocked client is served in between */
     /* It is SCRIPT LOAD with the text for later entries. It has no reply, and does not count in their positions. */
     KW_ENTRY_SOURCE = 1 << 2,
+    KW_ENTRY_NEW_TIME = 1 << 3, /* it starts a stage, because TIME must have advanced since the entries before it */
 };
 
 /* ---- A step, of eight bytes for each field */

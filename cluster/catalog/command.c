@@ -10,6 +10,7 @@
 
 #include "base/dialect.h"
 #include "cluster/catalog/command_internal.h"
+#include "cluster/catalog/repeat_rule.h"
 
 static const struct kw_key_spec key_specs[] = {
 #define KEY_SPEC(begin_, at_, keyword_, find_, a, b, c, flags_, notes_)                                                \
@@ -116,6 +117,7 @@ __attribute__((constructor)) static void fill_serving(void) {
         if (!cmd->serving) cmd->serving = cmd->parent ? cmd->parent->serving : &kw_serving_by_keys;
         cmd->traits = cmd->serving->traits | (cmd->parent ? cmd->parent->traits : 0);
         cmd->single_key = is_single_key(cmd);
+        cmd->is_batchable = kw_repeat_rule_is_batchable(cmd);
     }
 }
 

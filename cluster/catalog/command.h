@@ -191,6 +191,7 @@ struct kw_command {
     unsigned traits;                  /* KW_TRAIT_ flags, including the container's */
     /* A built-in command like GET or ZADD: its only key is argv[1], and it is forwarded with no special treatment. */
     bool single_key;
+    bool is_batchable; /* see kw_repeat_rule_is_batchable() */
 };
 
 /* ---- Lookup. Thread-safe, lock-free and allocation-free. */

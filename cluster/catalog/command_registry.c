@@ -14,6 +14,7 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "cluster/catalog/command_internal.h"
+#include "cluster/catalog/repeat_rule.h"
 #include "cluster/redis_reply.h"
 
 enum {
@@ -309,6 +310,7 @@ static struct kw_command *new_entry(const struct kw_command *def, const struct k
     *serving = declared_serving(cmd);
     cmd->traits = serving->traits | (parent ? parent->traits : 0);
     if (may_suspend(cmd)) cmd->traits |= KW_TRAIT_SUSPENDS;
+    cmd->is_batchable = kw_repeat_rule_is_batchable(cmd);
     return cmd;
 }
 

@@ -1,6 +1,8 @@
 /* The thresholds of the rule, and the commands that are not ordinary. */
 #include "cluster/catalog/repeat_rule.h"
 
+#include "cluster/catalog/serving.h"
+
 enum { FAST_US = 100 * 1000, MIN_CALLS = 3 };
 
 /*
@@ -23,6 +25,14 @@ bool kw_repeat_rule_is_ordinary(const struct kw_command *cmd) {
         if (strcmp(cmd->name, unbounded[i]) == 0) return false;
     }
     return true;
+}
+
+bool kw_repeat_rule_is_batchable(const struct kw_command *cmd) {
+    const uint64_t flags = KW_CMD_MODULE | KW_CMD_BLOCKING | KW_CMD_NOSCRIPT | KW_CMD_MOVABLEKEYS;
+    const unsigned traits = KW_TRAIT_SCRIPT_WRAP | KW_TRAIT_CURSOR | KW_TRAIT_DATABASE | KW_TRAIT_SUSPENDS;
+    if (!cmd->keys_simple || cmd->first_key <= 0 || cmd->flags & flags || cmd->traits & traits) return false;
+    bool only_reads = cmd->flags & KW_CMD_READONLY && !(cmd->flags & KW_CMD_MAY_REPLICATE);
+    return (only_reads || cmd->flags & KW_CMD_WRITE) && kw_repeat_rule_is_ordinary(cmd);
 }
 
 enum kw_repeat_risk kw_repeat_rule_risk_of_record(uint64_t calls, uint64_t typical_us) {

@@ -40,6 +40,12 @@ static inline bool kw_repeat_rule_runs_script(const struct kw_command *cmd) {
 /* Returns true if the command's cost is about linear in its arguments and in the values that it names. */
 bool kw_repeat_rule_is_ordinary(const struct kw_command *cmd);
 
+/*
+ * Returns true if a queued batch can run the command. A batch is repeated until it has run, so the command must be
+ * ordinary. It must also have its keys in fixed places, and need nothing but those keys.
+ */
+bool kw_repeat_rule_is_batchable(const struct kw_command *cmd);
+
 /* Returns the risk of any other command or of a script, from its successful calls and their typical latency. */
 enum kw_repeat_risk kw_repeat_rule_risk_of_record(uint64_t calls, uint64_t typical_us);
 
