@@ -4,6 +4,8 @@
 #include "proxy/acl/enforcement.h"
 
 #include "proxy/acl/permission.h"
+#include "proxy/batch/forming.h"
+#include "proxy/batch/scheduler.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/wait.h"
@@ -122,6 +124,7 @@ const struct kw_features kw_features = {
 
     .start_txn = kw_txn_pipeline_start,
     .free_txn = kw_txn_pipeline_free_queued,
+    .join_batch = kw_batch_forming_join,
     .route_publish = kw_pubsub_lane_route,
     .may_publish = kw_pubsub_home_may_publish,
     .publishing = kw_publish_count_query,
@@ -146,6 +149,7 @@ const struct kw_features kw_features = {
 
     .handed_over = kw_pubsub_home_on_new_owner,
     .slots_moved = kw_tracking_flush_all,
+    .needs_leaving_node = kw_batch_scheduler_needs_leaving_node,
     .topology_changed = topology_changed,
     .writes_lost = kw_wait_on_writes_lost,
 };

@@ -14,6 +14,7 @@
 #include "cluster/acl/users.h"
 #include "meta/state/proxy_record.h"
 #include "proxy/acl/enforcement.h"
+#include "proxy/batch/scheduler.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"
@@ -77,7 +78,7 @@ static void finish_iteration(struct kw_worker *worker);
 
 static inline bool has_work(const struct kw_worker *worker) {
     return worker->links.dirty || worker->clients.dirty || kw_txn_scheduler_has_work(worker) ||
-           kw_coalesce_has_work(worker);
+           kw_batch_scheduler_has_work(worker) || kw_coalesce_has_work(worker);
 }
 
 static void on_retry(uv_timer_t *handle) {
@@ -101,7 +102,9 @@ static void finish_iteration(struct kw_worker *worker) {
         kw_enforcement_renew(worker);
     for (int round = 0; round < MAX_FLUSH_ROUNDS; round++) {
         if (KW_UNLIKELY(kw_coalesce_has_work(worker))) kw_coalesce_flush(worker);
+        if (worker->batches) kw_batch_scheduler_collect(worker);
         kw_request_send_parked(worker, false);
+        if (worker->batches) kw_batch_scheduler_start(worker);
         if (KW_UNLIKELY(worker->monitor->lines.len > 0)) kw_monitor_flush(worker);
         if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_scheduler_process(worker);
         kw_link_io_flush_all(worker);
@@ -137,6 +140,7 @@ static void begin_stop(struct kw_worker *worker) {
     kw_session_linger_stop(worker);
     kw_worker_leader_close(worker);
     kw_txn_scheduler_stop(worker);
+    kw_batch_scheduler_stop(worker);
     uv_close((uv_handle_t *)&worker->thread->before_poll, NULL);
     uv_close((uv_handle_t *)&worker->thread->after_poll, NULL);
     uv_close((uv_handle_t *)&worker->thread->tick, NULL);
@@ -179,6 +183,7 @@ static void on_tick(uv_timer_t *handle) {
     }
     kw_requeue_tick(worker);
     kw_txn_scheduler_tick(worker);
+    kw_batch_scheduler_tick(worker);
     kw_scripting_registry_tick(worker);
     kw_family_counters_tick(worker);
     kw_family_switch_tick(worker);
@@ -191,6 +196,7 @@ static void on_tick(uv_timer_t *handle) {
 static void free_worker_state(struct kw_worker *worker) {
     KW_ASSERT(worker->stopping);
     kw_txn_scheduler_deinit(worker);
+    kw_batch_scheduler_deinit(worker);
     if (worker->rbuf) kw_chunk_unref(worker->rbuf);
     kw_node_sweep(worker);
     kw_free(worker->routes.node_table);

@@ -33,7 +33,6 @@ static inline enum kw_consistency kw_consistency_of(const struct kw_pipeline *pi
  */
 static inline bool kw_consistency_is_strict_by_default(const struct kw_worker *worker) {
     const struct kw_server *server = worker->server;
-    if (worker->index != UINT32_MAX) return false; /* FLIP: delete this line to make strict the default */
     if (server->is_per_slot_by_default) return false;
     return KW_LIKELY(worker->links.module != KW_MODULE_ABSENT) || server->may_lock_known;
 }

@@ -16,6 +16,7 @@ struct kw_mapped_command;
 struct kw_key_mapping;
 struct kw_node;
 struct kw_non_atomic;
+struct kw_order_step;
 struct kw_plan;
 struct kw_request_parser;
 struct kw_session;
@@ -72,6 +73,8 @@ struct kw_features {
     /* For a cross-slot transaction: carries out KW_ORDER_START, and returns true if it has started. Frees its state. */
     bool (*start_txn)(struct kw_request *req);
     void (*free_txn)(struct kw_request *req);
+    /* Carries out KW_ORDER_BATCH, and returns true if the requests have joined a batch. */
+    bool (*join_batch)(const struct kw_order_step *step);
     /* With KW_REQF_PUBLISH: choose its slot, make it wait, and precede it on its link. See pubsub/pubsub.h. */
     bool (*route_publish)(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
                           struct kw_str *frame);
@@ -109,7 +112,8 @@ struct kw_features {
     /* ---- The cluster changes. */
     /* The slot has a new owner, and the previous one was not fenced. */
     void (*handed_over)(struct kw_node *from, struct kw_node *to, unsigned slot);
-    void (*slots_moved)(struct kw_worker *worker); /* at least one slot has a new owner */
+    void (*slots_moved)(struct kw_worker *worker);              /* at least one slot has a new owner */
+    bool (*needs_leaving_node)(const struct kw_worker *worker); /* a planned failover must not pause it yet */
     void (*topology_changed)(struct kw_worker *worker);
     /* Acknowledged writes in these slot ranges may be lost: see upstream/node_history.h. Must not use a link. */
     void (*writes_lost)(struct kw_worker *worker, uint64_t ranges);

@@ -76,6 +76,8 @@ struct kw_pipeline {
     bool reply_skip : 1;        /* CLIENT REPLY SKIP applies to the current command */
     bool tracking : 1;          /* CLIENT TRACKING is on */
     bool caches : 1;            /* with `tracking`: it applies to the current command */
+    bool hides_own_writes : 1;  /* with `tracking`: NOLOOP is on */
+    bool has_more_input : 1;    /* another command follows the current one in the bytes that have arrived */
     bool no_touch : 1;          /* CLIENT NO-TOUCH is on */
     bool stalls_link : 1;       /* a link is paused until this client reads */
     bool leaving : 1;           /* a drain closes it between requests; see kw_flow_control_is_leaving() */

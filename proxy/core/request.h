@@ -8,6 +8,9 @@
  * A request that is withdrawn goes back from PARKED to NEW (families/replay.h). The part of a read that starts over
  * goes back from DONE to NEW (order/split_read.h).
  *
+ * A strict client's request can go from PARKED to BATCHED (order/batch.h), and its read from REPLICATING to ANSWERED
+ * (order/timed_read.h). From either, it is completed or parked again.
+ *
  * A hot read goes from NEW to COALESCED, and from there like a new request (request/send/coalesce.h).
  *
  * A parked request is waiting to be sent or resent. pipeline->queue_head links a client's commands in reply order.
@@ -24,6 +27,7 @@
 #include "cluster/durability.h"
 #include "proxy/order/state.h"
 
+struct kw_batch;
 struct kw_blocked_place;
 struct kw_request_group;
 struct kw_hot_read;
@@ -38,9 +42,11 @@ struct kw_worker;
 #define KW_REQUEST_STATES(X)                                                                                           \
     X(NEW, BIT(COALESCED) | BIT(PARKED) | BIT(INFLIGHT) | BIT(DONE))                                                   \
     X(COALESCED, BIT(PARKED) | BIT(INFLIGHT) | BIT(DONE))                                                              \
-    X(PARKED, BIT(NEW) | BIT(INFLIGHT) | BIT(DONE))                                                                    \
+    X(PARKED, BIT(NEW) | BIT(INFLIGHT) | BIT(BATCHED) | BIT(DONE))                                                     \
     X(INFLIGHT, BIT(PARKED) | BIT(REPLICATING) | BIT(DONE))                                                            \
-    X(REPLICATING, BIT(PARKED) | BIT(DONE))                                                                            \
+    X(REPLICATING, BIT(PARKED) | BIT(ANSWERED) | BIT(DONE))                                                            \
+    X(ANSWERED, BIT(PARKED) | BIT(DONE))                                                                               \
+    X(BATCHED, BIT(PARKED) | BIT(DONE))                                                                                \
     X(DONE, BIT(NEW))
 
 enum kw_request_state {
@@ -89,7 +95,8 @@ enum kw_request_flag {
     /* It takes effect in steps, or elsewhere than on a node, and the later commands must see that: see order/gate.h. */
     KW_REQF_STEPS = 1 << 27,
 
-    KW_REQF_CHECKED = 1 << 28, /* a read that must not return an unconfirmed write: see request/durable/durable.h */
+    KW_REQF_CHECKED = 1 << 28,   /* a read that must not return an unconfirmed write: see request/durable/durable.h */
+    KW_REQF_BATCHABLE = 1 << 29, /* a script or a transaction that a queued batch can run: see order/batch.h */
 
     /* Masks. */
     KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA,
@@ -131,6 +138,8 @@ struct kw_request_attempt {
     uint32_t skip;             /* how many of plan.skipped_replies are still to come */
     bool asking;               /* it goes to `target` after ASKING */
     bool is_sealed : 1;        /* a seal follows it, and its reply waits for that */
+    bool needs_no_seal : 1;    /* with `is_sealed`: it waits only for its age: see upstream/link_ages.h */
+    bool is_current : 1;       /* that age has shown that it has the value of its time */
     bool is_streamed : 1;      /* the proxy has no copy of the command: see request/private/private_link.h */
     bool is_bundled : 1;       /* its bundle has sent the commands that must precede it */
     bool has_queue_error : 1;  /* the node has rejected a queued command, and `reply` holds that error */
@@ -250,6 +259,7 @@ struct kw_request {
     union { /* the flag or the state in each one's comment selects it */
         struct kw_request_internal internal;
         struct kw_request_coalesced coalesced;
+        struct kw_batch *batch;        /* borrowed; while it is BATCHED */
         struct kw_request *ask_waiter; /* borrowed; with order.awaits_ask: see order/redirect.h */
     };
 };
@@ -262,6 +272,7 @@ struct kw_request_group {
     struct kw_request **parts; /* allocated after this struct; NULL if freed with its client */
     uint32_t part_count;
     uint32_t pending;
+    uint32_t unanswered;      /* of the timed parts: see order/timed_read.h */
     uint32_t *key_part;       /* allocated after `parts`; maps each key to its part (MGET) */
     uint32_t key_count;       /* 0: `key_part` is not needed */
     uint8_t database;         /* the client's, when it sent the command */
@@ -272,7 +283,7 @@ struct kw_request_group {
     bool is_survey;           /* the same */
     bool is_answered;         /* with `needs_one`: a node has replied, so the other parts have only a short time left */
     bool is_partial;          /* with `needs_one`: failed parts were removed before the merge */
-    struct kw_request *cause; /* borrowed; the part whose failure canceled the others */
+    struct kw_request *cause; /* borrowed; if this part fails, its error is the one to report */
     void *context;            /* owned; freed by free_context */
     void (*free_context)(void *context);
     /* Sets the parent's reply. Returns false if other code will complete the parent later. */
@@ -316,6 +327,12 @@ void kw_request_set_state(struct kw_request *req, enum kw_request_state state);
 /* Returns true if the request waits on attempt.link, for its node or for that node's replicas. */
 static inline bool kw_request_has_link(const struct kw_request *req) {
     return req->state == KW_REQ_INFLIGHT || req->state == KW_REQ_REPLICATING;
+}
+
+/* Returns the client's command to which a part belongs, or else the request itself. */
+static inline struct kw_request *kw_request_root(const struct kw_request *req) {
+    while (req->parent) req = req->parent;
+    return (struct kw_request *)req;
 }
 
 static inline bool kw_request_is_read(const struct kw_request *req) {

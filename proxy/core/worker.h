@@ -132,8 +132,9 @@ struct kw_worker {
     /* Features. Each creates and frees its own state. */
     struct kw_worker_keyspace keyspace;
     struct kw_worker_scripts scripts;
-    struct kw_txn_scheduler *txn;  /* NULL until needed; see txn/scheduler.h */
-    struct kw_meta_client *leader; /* NULL until needed; see worker_leader.h */
+    struct kw_txn_scheduler *txn;       /* NULL until needed; see txn/scheduler.h */
+    struct kw_batch_scheduler *batches; /* NULL until needed; see batch/scheduler.h */
+    struct kw_meta_client *leader;      /* NULL until needed; see worker_leader.h */
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;
     uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/reads.c */

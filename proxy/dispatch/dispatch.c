@@ -30,6 +30,7 @@
 #include "proxy/dispatch/request_size.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/script_broadcast.h"
+#include "proxy/order/batch.h"
 #include "proxy/order/bundle.h"
 #include "proxy/order/gate.h"
 #include "proxy/order/push.h"
@@ -37,6 +38,7 @@
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply/reply_names.h"
 #include "proxy/request/reply/reply_queue.h"
+#include "proxy/request/retry/repeat_risk.h"
 #include "proxy/request/route/routing_table.h"
 #include "proxy/request/send/coalesce.h"
 #include "proxy/request/send/send.h"
@@ -107,6 +109,20 @@ void kw_dispatch_send(struct kw_session *session, struct kw_request *req, const 
     }
 }
 
+/* A batch locks only the declared keys, and cannot kill a script or correct the counts of its messages. */
+static bool is_batchable_script(const struct kw_call *call, const struct kw_request *req) {
+    const unsigned excluded = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_NODE_WIDE | KW_SCRIPT_COMPUTED_CALLS |
+                              KW_SCRIPT_HIDDEN_CALLS | KW_SCRIPT_NAMES_PUBLISH | KW_SCRIPT_NAMES_SPUBLISH |
+                              KW_SCRIPT_RANDOMSEED | KW_SCRIPT_CALLS_UNROUTED;
+    const struct kw_script *script = req->plan.script;
+    if (!script || script->is_function || !script->text.data || req->plan.slot < 0) return false;
+    if (call->plan.flags & excluded || call->plan.names > KW_SCRIPT_NAMES_KEYS || call->plan.moved_keys) return false;
+    struct kw_worker *worker = call->session->worker;
+    if (!(req->plan.flags & KW_REQF_STRICT) || call->frame->original_cmd) return false;
+    return !kw_server_limits(worker->server)->script_kill_us &&
+           kw_repeat_risk_of_request(worker, req) != KW_RISK_UNPROVEN;
+}
+
 /* Prepares a script call. An EVALSHA records which scripts are known now; see lua/registry/script_registry.h. */
 static void prepare_script_call(const struct kw_call *call, struct kw_request *req) {
     const struct kw_worker *worker = call->session->worker;
@@ -122,6 +138,7 @@ static void prepare_script_call(const struct kw_call *call, struct kw_request *r
         req->plan.flags |= KW_REQF_MULTIKEY;
         kw_order_bundle_require(req, needs_guard, needs_multi);
     }
+    if (!needs_guard && !needs_multi && is_batchable_script(call, req)) req->plan.flags |= KW_REQF_BATCHABLE;
     if (!(req->plan.cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
     req->plan.flags |= KW_REQF_EVALSHA;
     req->plan.script_sequence = kw_script_registry_sequence(worker->server->scripts);
@@ -210,9 +227,14 @@ static bool needs_contiguous(const struct kw_command *cmd, uint32_t arg, size_t 
            ((int)arg - cmd->first_key) % cmd->key_step == 0;
 }
 
-/* Returns false if a command such as MSET must run as a transaction when its keys are in several slots. */
+/*
+ * Returns false if a command such as MSET must run as a transaction when its keys are in several slots. The parts of a
+ * strict one need batches, or the news that the cluster has none and that its client is not strict after all.
+ */
 static bool may_split(const struct kw_session *session) {
-    return !kw_consistency_is_strict(&session->pipeline);
+    const struct kw_server *server = session->worker->server;
+    if (!kw_consistency_is_explicit(&session->pipeline) || kw_order_batch_is_available(session->worker)) return true;
+    return server->meta_sync && !server->may_lock_known;
 }
 
 static bool flatten_large_args(struct kw_session *session, const struct kw_command *cmd,

@@ -14,6 +14,7 @@
 #include "base/alloc.h"
 #include "base/log.h"
 #include "meta/client/meta_client.h"
+#include "proxy/batch/scheduler.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -173,9 +174,10 @@ bool kw_drain_clients_step(struct kw_worker *worker) {
         return false;
     }
     if (timed_out) kw_txn_scheduler_abandon(worker);
+    if (timed_out) kw_batch_scheduler_abandon(worker);
     if (timed_out && worker->leader) kw_meta_client_limit_calls(worker->leader, LAST_CALLS_MS);
     /* Asynchronous requests (visits, jobs) complete soon, and need this worker until then. */
-    if (worker->async_count || kw_txn_scheduler_is_busy(worker)) return false;
+    if (worker->async_count || kw_txn_scheduler_is_busy(worker) || kw_batch_scheduler_is_busy(worker)) return false;
     if (timed_out) log_lost_work(worker);
     bool lingers = worker->clients.lingerers && now_us < drain->linger_until_us;
     return timed_out || (!worker->abandoned && LIST_EMPTY(&worker->requeues) && !lingers);

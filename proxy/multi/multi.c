@@ -15,9 +15,11 @@
 #include "lua/registry/script_calls.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/acl/permission.h"
+#include "proxy/batch/record.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/client_command.h"
+#include "proxy/core/consistency.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -351,6 +353,16 @@ static bool add_token_checks(struct kw_session *session) {
     return false;
 }
 
+/* A transaction that is alone in its pipeline and has one slot needs no batch, so its commands are not inspected. */
+static bool is_batchable(const struct kw_session *session) {
+    const struct kw_transaction *txn = session->transaction;
+    const struct kw_pipeline *pipeline = &session->pipeline;
+    if (!kw_consistency_is_strict(pipeline) || txn->non_atomic || kw_watch_is_open(pipeline)) return false;
+    if (!txn->cross_slot && !pipeline->order.head && !pipeline->has_more_input) return false;
+    return !kw_transaction_is_fenced(session) &&
+           kw_batch_record_accepts((struct kw_arg){txn->frames.data, txn->frames.len});
+}
+
 static void send_transaction(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_worker *worker = session->worker;
@@ -362,8 +374,9 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     if (txn->calls_scripts && !fenced) kw_script_calls_inline(worker->server->scripts, &txn->frames);
     bool watches = kw_watch_is_active(&session->pipeline) && !txn->implicit;
     if (watches) kw_cross_slot_await_watched(session, &txn->frames);
-    kw_str_append_text(&txn->frames, KW_RESP_EXEC);
     struct kw_request *req = kw_request_new(worker);
+    if (is_batchable(session)) req->plan.flags |= KW_REQF_BATCHABLE;
+    kw_str_append_text(&txn->frames, KW_RESP_EXEC);
     req->plan.cmd = cmd;
     req->plan.slot = (int16_t)txn->slot;
     req->start_us = kw_worker_now_us(worker);
@@ -469,6 +482,15 @@ static void report_queued(struct kw_session *session) {
     kw_flush_event_report_queued(session);
 }
 
+static void run_across_slots(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_transaction *txn = session->transaction;
+    const struct kw_request *previous = session->pipeline.order.tail;
+    bool may_join_batch = is_batchable(session);
+    kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->durability);
+    struct kw_request *req = session->pipeline.order.tail;
+    if (may_join_batch && req && req != previous && req->order.txn) req->plan.flags |= KW_REQF_BATCHABLE;
+}
+
 static void run_queued(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_str reply = {0};
@@ -489,7 +511,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
             if (txn->has_script_source) {
                 kw_script_calls_register(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }
-            kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->durability);
+            run_across_slots(session, cmd);
         } else {
             send_transaction(session, cmd);
         }

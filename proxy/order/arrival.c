@@ -9,6 +9,8 @@
 #include "proxy/order/locks.h"
 #include "proxy/order/push.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/strict.h"
+#include "proxy/order/timed_read.h"
 
 KW_INLINE bool kw_order_arrival_add(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_order_tables *tables = &pipeline->worker->order;
@@ -16,6 +18,8 @@ KW_INLINE bool kw_order_arrival_add(struct kw_pipeline *pipeline, struct kw_requ
     uint32_t *last = &tables->last_arrival[req->plan.slot + 1];
     uint32_t previous = *last, arrival = ++tables->arrivals;
     *last = req->order.arrival = arrival;
+    if (kw_order_strict_applies(req) && kw_request_is_read(req))
+        kw_order_timed_read_try_start(req, pipeline->has_more_input);
     if (!req->order.prev) return false;
     /* The slot's previous request can be this client's only if it is no older than the head of the queue. */
     return arrival - previous <= arrival - pipeline->order.head->order.arrival;
@@ -37,8 +41,11 @@ static KW_NOINLINE bool is_held_by_multikey(const struct kw_pipeline *pipeline, 
 
 static KW_INLINE bool is_ready_as_first(struct kw_pipeline *pipeline, const struct kw_request *req) {
     pipeline->order.route_seq = pipeline->worker->routes.seq;
-    if (KW_LIKELY(!(req->plan.flags & (KW_REQF_EXCLUSIVE | KW_REQF_MULTIKEY | KW_REQF_STRICT)))) return true;
+    if (!(req->plan.flags & (KW_REQF_EXCLUSIVE | KW_REQF_MULTIKEY | KW_REQF_STRICT)) || req->order.is_timed)
+        return true;
     if (req->plan.flags & KW_REQF_EXCLUSIVE) return false;
+    /* The pass can put it in one batch with the commands that follow. */
+    if (kw_order_strict_applies(req) && (pipeline->has_more_input || kw_order_strict_is_part(req))) return false;
     return !pipeline->order.bundle_credits && !kw_request_wants_bundle(req);
 }
 
@@ -47,7 +54,8 @@ KW_INLINE bool kw_order_arrival_is_ready(struct kw_pipeline *pipeline, const str
     const struct kw_routes *routes = &pipeline->worker->routes;
     if (queue->head == req) return is_ready_as_first(pipeline, req);
     if (queue->parked > 0 || queue->route_seq != routes->seq) return false;
-    if (req->plan.flags & (KW_REQF_EXCLUSIVE | KW_REQF_STRICT)) return false;
+    if (req->plan.flags & KW_REQF_EXCLUSIVE) return false;
+    if (kw_order_strict_applies(req) && !req->order.is_timed && !kw_order_strict_may_follow(req)) return false;
     if (kw_order_push_may_wait(queue, req->order.write_kind)) return false;
     if (KW_UNLIKELY(queue->multikey > 0)) {
         if (kw_request_wants_bundle(req) || is_held_by_multikey(pipeline, req)) return false;

@@ -77,9 +77,9 @@ static bool can_lead_others(const struct kw_request *req) {
 
 bool kw_order_bundle_collect(struct kw_order_bundle *bundle, struct kw_request *first) {
     if (!holds_its_slot(first) && !first->order.guard) return false;
-    if (first->order.is_follower) return false;
+    if (first->order.is_follower || first->order.is_timed) return false;
     bool can_have_others = first->plan.slot >= 0 && !first->pipeline->tracking;
-    if (!can_have_others && !first->order.needs_multi) return false;
+    if (!can_have_others && !first->order.needs_multi && !first->order.guard) return false;
     bundle->members[0] = first;
     bundle->count = 0;
     if (can_have_others && can_lead_others(first)) add_members(bundle, first);

@@ -7,6 +7,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/timed_read.h"
 
 enum {
     BACKOFF_STEP_US = 500,
@@ -83,6 +84,7 @@ void kw_order_locks_resend(struct kw_request *req, bool was_evicted) {
     /* After its deadline, it stays parked until the timer fails it. */
     if (req->order.lock_waits > 0 && now_us - req->start_us >= timeout_us) delay_us = timeout_us;
     if (req->order.guard) req->order.guard = KW_GUARD_WANTED;
+    if (req->order.is_timed) kw_order_timed_read_note_change(req); /* the lock's holder is about to write */
     req->order.was_rejected = true;
     req->pipeline->order.retry_window = 1;
     kw_order_queue_park(req, delay_us);

@@ -77,6 +77,8 @@ enum kw_order_verdict kw_order_loss_begin_unconfirmed(struct kw_request *req, ui
     req->order.follows_rerun = false;
     if (!kw_request_is_read(req)) return begin_write(req, link_id);
 
+    /* A timed read can become stale while it waits for a report. No later write has been sent, so it may run again. */
+    if (req->order.is_timed) link_id = 0;
     req->order.loss = (struct kw_order_loss){.link_id = link_id, .mark = req->attempt.mark};
     if (link_id) return KW_VERDICT_RESEND;
     kw_order_loss_drop_reply(req);
@@ -201,6 +203,18 @@ static enum kw_order_loss_decision decide_pop(struct kw_request *req, const stru
     }
     kw_order_loss_drop_reply(req);
     close_inquiry(req);
+    return KW_LOSS_RESEND;
+}
+
+/* Only ordinary commands run before their batch has committed. */
+enum kw_order_loss_decision kw_order_loss_decide_batched(struct kw_request *req, bool has_lost_node,
+                                                         bool client_has_left) {
+    KW_ASSERT(req->state == KW_REQ_PARKED);
+    if (has_lost_node && req->order.has_lost_node) return KW_LOSS_SUSPECT;
+    req->order.has_lost_node |= has_lost_node;
+    if (kw_request_is_read(req)) return KW_LOSS_RESEND;
+    if (!kw_order_loss_may_resend(req, client_has_left, false)) return KW_LOSS_TOO_LATE;
+    req->pipeline->worker->stats.resent_writes++;
     return KW_LOSS_RESEND;
 }
 

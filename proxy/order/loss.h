@@ -101,6 +101,10 @@ enum kw_order_loss_decision {
     KW_LOSS_TOO_LATE, /* its client has left or may have given up, 'resend-writes' is off, or it was an upload */
 };
 
+/* Decides about a member whose batch has aborted, after a node that is gone or unreachable may have run it. */
+enum kw_order_loss_decision kw_order_loss_decide_batched(struct kw_request *req, bool has_lost_node,
+                                                         bool client_has_left);
+
 /* Takes the report of the node that would get the request now. Counts a write that is to be resent. */
 enum kw_order_loss_decision kw_order_loss_decide(struct kw_request *req, const struct kw_mark_report *report,
                                                  bool client_has_left);

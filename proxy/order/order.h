@@ -33,8 +33,11 @@
  *   A request arrives          arrival.h, the fast path     Send, or hold for a pass
  *   The queue has changed      pass.h                       For each parked request: send, hold, fail or start
  *     or a retry is due          bundle.h, txn.h              What is sent or started together with it
+ *                                batch.h                      What joins a queued batch
  *   A reply arrives            retry.h                      Fail the rejected requests that it has overtaken
  *   A seal has its receipt     confirm.h                    Release each reply, or wait for the replicas
+ *   A timed read is confirmed  timed_read.h                 Complete it, keep it, or start over
+ *   A batch commits or aborts  batch.h                      Start the next, or park its members
  *   A split read is complete   split_read.h                 Reply, or start over
  *   The proxy fails a write    push.h                       Fail the pushes that have waited for it
  *   A lock rejects a request   outcome.h, then locks.h      Resend or fail, and the delay
@@ -54,6 +57,7 @@
 #pragma once
 
 #include "proxy/order/arrival.h"
+#include "proxy/order/batch.h"
 #include "proxy/order/bundle.h"
 #include "proxy/order/confirm.h"
 #include "proxy/order/deadline.h"
@@ -69,4 +73,5 @@
 #include "proxy/order/retry.h"
 #include "proxy/order/split_read.h"
 #include "proxy/order/strict.h"
+#include "proxy/order/timed_read.h"
 #include "proxy/order/txn.h"

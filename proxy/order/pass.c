@@ -6,12 +6,15 @@
 
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/batch.h"
 #include "proxy/order/deadline.h"
 #include "proxy/order/locks.h"
 #include "proxy/order/loss.h"
 #include "proxy/order/push.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/order/strict.h"
+#include "proxy/order/timed_read.h"
 #include "proxy/order/txn.h"
 
 enum { LINK_RETRY_US = 10 * 1000, BACKOFF_MIN_MS = 5, BACKOFF_MAX_MS = 100 };
@@ -44,6 +47,9 @@ static void note_group(struct kw_order_earlier *earlier, const struct kw_request
 static void note_request(struct kw_order_earlier *earlier, const struct kw_request *req) {
     note_group(earlier, req);
     earlier->has_request = true;
+    /* A read that follows `read-from` keeps only the order of its own slot. */
+    if (kw_order_strict_applies(req) || !kw_request_is_read(req) || req->plan.slot < 0)
+        earlier->has_ordered = earlier->has_unbatched = true;
     if (req->plan.flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) earlier->has_barrier = true;
     if (req->plan.flags & KW_REQF_WRAPPED_SCRIPT) earlier->has_undeclared_keys = true;
     if (kw_request_is_write(req)) earlier->has_write = true;
@@ -81,14 +87,30 @@ static void note_txn(struct kw_order_tables *tables, const struct kw_request *re
     for (size_t i = 0; i < txn->slot_count; i++) hold_slot(tables, txn->slots[i], hold);
 }
 
+static KW_INLINE void note_member(struct kw_order_tables *tables, const struct kw_request *req) {
+    struct kw_order_earlier *earlier = &tables->earlier;
+    earlier->has_request = earlier->has_ordered = true;
+    earlier->last_member = req;
+    if (KW_LIKELY(!req->pipeline->order.has_relaxed)) return;
+    earlier->has_write = true;
+    const struct kw_order_txn *txn = req->order.txn;
+    hold_slot(tables, req->plan.slot, KW_HOLD_EARLIER_MEMBER);
+    for (size_t i = 0; txn && i < txn->slot_count; i++) hold_slot(tables, txn->slots[i], KW_HOLD_EARLIER_MEMBER);
+}
+
 /* ---- Deciding about one request */
+
+static bool waits_as_strict(const struct kw_order_earlier *earlier, const struct kw_request *req) {
+    if (!kw_order_strict_applies(req) || req->order.is_timed) return false;
+    return kw_order_strict_is_part(req) || (earlier->has_ordered && !kw_order_strict_may_follow(req));
+}
 
 static enum kw_order_hold hold_for_any_slot(struct kw_order_earlier *earlier, const struct kw_request *req) {
     if (req->plan.flags & KW_REQF_ANY_SLOT) {
         note_group(earlier, req);
         return earlier->is_group_first ? KW_HOLD_NONE : KW_HOLD_RUNS_ALONE;
     }
-    if (kw_order_strict_applies(req) && earlier->has_request) return KW_HOLD_STRICT;
+    if (waits_as_strict(earlier, req)) return KW_HOLD_STRICT;
     if (earlier->has_barrier) return KW_HOLD_BARRIER;
     if (req->plan.flags & KW_REQF_EXCLUSIVE && earlier->has_request) return KW_HOLD_RUNS_ALONE;
     if (kw_request_is_message(req) && earlier->has_write) return KW_HOLD_EARLIER_WRITE;
@@ -168,17 +190,121 @@ static bool must_withdraw(const struct kw_request *req) {
     return req->attempt.is_streamed ? req != req->pipeline->queue_head : !is_delegated(req);
 }
 
+/* ---- Strict requests */
+
+static bool has_unbatched_request(const struct kw_order_tables *tables, int slot) {
+    return has_request(tables, slot) && tables->slots[slot].hold != KW_HOLD_EARLIER_MEMBER;
+}
+
+/* Returns true if an earlier read that is not strict has one of the step's slots. */
+static bool follows_relaxed_read(const struct kw_order_tables *tables, const struct kw_order_step *step) {
+    if (KW_LIKELY(!step->req->pipeline->order.has_relaxed)) return false;
+    for (const struct kw_request *req = step->req; req != step->last->order.next; req = req->order.next) {
+        const struct kw_order_txn *txn = req->order.txn;
+        if (has_unbatched_request(tables, req->plan.slot)) return true;
+        for (size_t i = 0; txn && i < txn->slot_count; i++) {
+            if (has_unbatched_request(tables, txn->slots[i])) return true;
+        }
+    }
+    return false;
+}
+
+/* The parts that are left of a command must not run without one that has failed. That one has the reason. */
+static void fail_parts(struct kw_request *first, const struct kw_request *last) {
+    for (struct kw_request *part = first; part != last->order.next; part = part->order.next) {
+        if (part->state != KW_REQ_PARKED || part->order.must_fail) continue;
+        kw_order_loss_drop_reply(part);
+        kw_request_reply_error(part->pipeline->worker, part,
+                               "TRYAGAIN Another shard could not serve its keys. The command did not run.");
+        kw_order_retry_give_up(part);
+    }
+}
+
+/* Sets step->last, and returns true, if the parts of a split command can go now. */
+static bool prepare_parts(struct kw_order_pass *pass, struct kw_order_step *step) {
+    struct kw_request *first = step->req;
+    const struct kw_request *previous = first->order.prev;
+    if (previous && kw_request_root(previous) == kw_request_root(first)) return false;
+    bool is_whole;
+    step->last = kw_order_batch_last_part(first, &is_whole);
+    if (is_whole) return true;
+    if (kw_order_batch_has_lost_part(first)) fail_parts(first, step->last);
+    pass->due_us = MIN(pass->due_us, first->order.retry_us ? first->order.retry_us : UINT64_MAX);
+    return false;
+}
+
+/* Makes the request a timed read if it can be one. Otherwise, returns true if it is for a batch. */
+static bool choose_batch(struct kw_order_pass *pass, struct kw_order_step *step) {
+    const struct kw_order_tables *tables = &pass->pipeline->worker->order;
+    struct kw_request *req = step->req;
+    const struct kw_request *previous = req->order.prev;
+    bool follows_timed = previous && previous->order.is_timed;
+    bool is_part = kw_order_strict_is_part(req);
+    if (tables->earlier.has_unbatched && !follows_timed) return false;
+    bool continues_command = follows_timed && is_part && kw_request_root(previous) == kw_request_root(req);
+    step->last = req;
+    if (is_part && !continues_command && !prepare_parts(pass, step)) return false;
+    if (kw_request_is_read(req) && (continues_command || req->order.retry_us <= pass->now_us))
+        kw_order_timed_read_try_start(req, req->order.next && !req->order.was_rejected);
+    if (req->order.is_timed || tables->earlier.has_unbatched || follows_relaxed_read(tables, step)) return false;
+    step->previous = tables->earlier.last_member;
+    if (!is_part && req->order.hold == KW_HOLD_LATER_INFLIGHT) return false; /* see find_later_inflight() */
+    return is_part || kw_order_batch_is_wanted(req, step->previous != NULL);
+}
+
+/* The requests of the step have not joined a batch. Their timeouts run unless an earlier member holds them back. */
+static void hold_unbatched(struct kw_order_pass *pass, const struct kw_order_step *step) {
+    struct kw_order_tables *tables = &pass->pipeline->worker->order;
+    for (struct kw_request *req = step->req; req != step->last->order.next; req = req->order.next) {
+        req->order.hold = step->previous ? KW_HOLD_STRICT : KW_HOLD_BACKOFF;
+        if (step->previous && !req->order.is_in_doubt)
+            kw_order_deadline_stop_clock(req);
+        else
+            kw_order_deadline_restart_clock(req);
+        if (req->order.txn)
+            note_txn(tables, req, false);
+        else
+            note_parked(tables, req);
+    }
+    if (step->req->order.retry_us > pass->now_us) pass->due_us = MIN(pass->due_us, step->req->order.retry_us);
+}
+
+/*
+ * Ends the pass if all requests after a strict one that waits are simply waiting too. A long pipeline gets a pass for
+ * each round trip, which would otherwise cost more than its requests.
+ */
+static void skip_waiting(struct kw_order_pass *pass, const struct kw_request *held) {
+    const struct kw_order_queue *queue = &pass->pipeline->order;
+    if (held->order.hold != KW_HOLD_STRICT) return;
+    if (queue->has_relaxed || queue->has_retries || pass->pipeline->has_outdated) return;
+    for (struct kw_request *req = queue->tail; req != held && !req->order.is_clock_stopped; req = req->order.prev) {
+        if (req->state == KW_REQ_PARKED && !req->order.is_in_doubt) kw_order_deadline_stop_clock(req);
+    }
+    pass->next = NULL;
+}
+
+/* ---- Any request */
+
 /* Returns true if the caller must carry out `step` for this parked request. */
 static bool decide(struct kw_order_pass *pass, struct kw_request *req, struct kw_order_step *step) {
     struct kw_order_tables *tables = &pass->pipeline->worker->order;
     *step = (struct kw_order_step){.req = req};
+    if (!req->order.must_fail && must_withdraw(req)) {
+        kw_order_queue_withdraw(req);
+        return false;
+    }
+    bool may_batch = kw_order_strict_applies(req) && !req->order.is_timed && !req->order.must_fail;
+    if (may_batch && choose_batch(pass, step)) {
+        step->action = KW_ORDER_BATCH;
+        step->has_waited = req->order.is_clock_stopped;
+        pass->next = step->last->order.next;
+        bool is_due = !req->parent || req->order.retry_us <= pass->now_us;
+        if (!is_due) hold_unbatched(pass, step);
+        return is_due;
+    }
     if (req->order.must_fail) {
         step->action = KW_ORDER_FAIL;
         return true;
-    }
-    if (must_withdraw(req)) {
-        kw_order_queue_withdraw(req);
-        return false;
     }
     if (req->order.txn) {
         step->action = KW_ORDER_START;
@@ -189,8 +315,10 @@ static bool decide(struct kw_order_pass *pass, struct kw_request *req, struct kw
     step->action = KW_ORDER_SEND;
     enum kw_order_hold hold = find_hold(pass, step);
     req->order.hold = (uint8_t)hold;
-    if (hold != KW_HOLD_NONE) note_parked(tables, req);
-    return hold == KW_HOLD_NONE;
+    if (hold == KW_HOLD_NONE) return true;
+    note_parked(tables, req);
+    skip_waiting(pass, req);
+    return false;
 }
 
 bool kw_order_pass_accept_link(const struct kw_order_step *step, const struct kw_link *link,
@@ -238,8 +366,8 @@ void kw_order_pass_begin(struct kw_order_pass *pass, struct kw_pipeline *pipelin
     /* A client that is about to be closed would never learn that a later command ran. */
     pass->has_ended = kw_pipeline_is_cut_off(pipeline);
     if (pass->has_ended) return;
-    kw_order_push_find_waiting(&pipeline->order);
-    find_later_inflight(pipeline);
+    if (pipeline->order.has_relaxed) kw_order_push_find_waiting(&pipeline->order);
+    if (pipeline->order.has_retries) find_later_inflight(pipeline);
     forget_slots(&worker->order);
     worker->order.earlier = (struct kw_order_earlier){0};
 }
@@ -271,12 +399,23 @@ bool kw_order_pass_next(struct kw_order_pass *pass, struct kw_order_step *step) 
         if (kw_request_has_link(req)) {
             worker->order.earlier.lock_retries += req->order.was_rejected;
             note_inflight(worker, req);
+        } else if (req->state == KW_REQ_BATCHED) {
+            note_member(&worker->order, req);
+        } else if (req->state == KW_REQ_ANSWERED) {
+            note_request(&worker->order.earlier, req);
         } else if (req->state == KW_REQ_PARKED && decide(pass, req, step)) {
             return true;
         }
     }
     end_pass(pass);
     return false;
+}
+
+static void note_sent(struct kw_worker *worker, const struct kw_request *req) {
+    note_inflight(worker, req);
+    const struct kw_request *next = req->order.next;
+    if (!next || next->state != KW_REQ_PARKED || !kw_order_strict_applies(next) || req->order.is_timed) return;
+    if (!kw_order_strict_may_follow(next)) kw_order_strict_note_cost(req, KW_ORDER_COST_ALONE);
 }
 
 void kw_order_pass_report(struct kw_order_pass *pass, const struct kw_order_step *step, enum kw_order_result result) {
@@ -289,11 +428,16 @@ void kw_order_pass_report(struct kw_order_pass *pass, const struct kw_order_step
     } else if (step->action == KW_ORDER_START) {
         note_txn(&worker->order, req, result == KW_ORDER_SENT && kw_order_txn_may_join_batch(req->order.txn));
         req->order.txn->keeps_apart = false;
+    } else if (step->action == KW_ORDER_BATCH && result == KW_ORDER_SENT) {
+        pass->has_sent = true;
+        for (; req != step->last->order.next; req = req->order.next) note_member(&worker->order, req);
+    } else if (step->action == KW_ORDER_BATCH) {
+        hold_unbatched(pass, step);
     } else if (result == KW_ORDER_HELD) {
         if (req->order.hold == KW_HOLD_NONE) req->order.hold = KW_HOLD_FEATURE;
         note_parked(&worker->order, req);
     } else if (step->action == KW_ORDER_SEND) {
         pass->has_sent = true;
-        if (result == KW_ORDER_SENT) note_inflight(worker, req);
+        if (result == KW_ORDER_SENT) note_sent(worker, req);
     }
 }

@@ -13,19 +13,22 @@
 enum kw_order_action {
     KW_ORDER_SEND,  /* route the request, and ask kw_order_pass_accept_link() unless it needs a private link */
     KW_ORDER_START, /* it is a cross-slot transaction, which may be able to start: see txn.h */
+    KW_ORDER_BATCH, /* add the requests up to `last` to a batch, or none of them: see batch.h */
     KW_ORDER_FAIL,  /* complete it with the error that it has kept */
 };
 
 struct kw_order_step {
     enum kw_order_action action;
     struct kw_request *req;
-    struct kw_link *link; /* for SEND: that of the slot's earlier requests, or NULL if there are none */
-    bool has_waited;      /* for SEND: its clock was stopped until this pass: see deadline.h */
+    struct kw_request *last;           /* for BATCH: the last part of a split command, or else `req` */
+    const struct kw_request *previous; /* for BATCH: the client's latest member, or NULL */
+    struct kw_link *link;              /* for SEND: that of the slot's earlier requests, or NULL if there are none */
+    bool has_waited;                   /* its clock was stopped until this pass: see deadline.h */
 };
 
 /* What has become of a step's request. */
 enum kw_order_result {
-    KW_ORDER_SENT,      /* or started */
+    KW_ORDER_SENT,      /* or started, or added */
     KW_ORDER_HELD,      /* it is still parked */
     KW_ORDER_COMPLETED, /* it has left the queue, and may have been freed */
 };

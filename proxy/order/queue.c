@@ -8,6 +8,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/deadline.h"
 #include "proxy/order/push.h"
+#include "proxy/order/strict.h"
+#include "proxy/order/timed_read.h"
 
 /* ---- The worker's list of waiting clients */
 
@@ -102,6 +104,7 @@ KW_INLINE void kw_order_queue_append(struct kw_pipeline *pipeline, struct kw_req
         queue->writes++;
         queue->writes_by_kind[req->order.write_kind]++;
     }
+    queue->has_relaxed = !kw_order_strict_applies(req) || (queue->has_relaxed && queue->tail);
     req->order.prev = queue->tail;
     req->order.next = NULL;
     if (queue->tail)
@@ -145,6 +148,7 @@ KW_INLINE void kw_order_queue_remove(struct kw_request *req) {
     if (!pipeline) return;
     struct kw_order_queue *queue = &pipeline->order;
     struct kw_order_entry *entry = &req->order;
+    if (KW_UNLIKELY(entry->is_timed)) kw_order_timed_read_note_failure(req);
     if (KW_UNLIKELY(req->state == KW_REQ_PARKED)) remove_parked(pipeline);
     if (entry->prev) {
         entry->prev->order.next = entry->next;
@@ -185,7 +189,9 @@ void kw_order_queue_park(struct kw_request *req, uint64_t delay_us) {
     struct kw_order_queue *queue = &pipeline->order;
     stop_awaiting_txn(pipeline);
     if (queue->parked == 0) queue->has_retries = false;
-    if (req->state != KW_REQ_NEW || req->reply.bytes > 0) queue->has_retries = true;
+    bool is_unsent = req->state == KW_REQ_NEW || req->state == KW_REQ_BATCHED || req->state == KW_REQ_ANSWERED;
+    if (!is_unsent || req->reply.bytes > 0) queue->has_retries = true;
+    if (req->order.is_stale) req->order.is_stale = req->order.is_timed = false;
     kw_request_set_state(req, KW_REQ_PARKED);
     req->attempt.link = NULL;
     req->attempt.has_run = req->attempt.is_bundled = false;
@@ -195,11 +201,15 @@ void kw_order_queue_park(struct kw_request *req, uint64_t delay_us) {
     kw_order_queue_schedule_pass(pipeline);
 }
 
-void kw_order_queue_unpark(struct kw_request *req) {
+KW_INLINE void kw_order_queue_unpark_to(struct kw_request *req, enum kw_request_state state) {
     KW_ASSERT(req->state == KW_REQ_PARKED);
     count_unparked(req->pipeline);
     kw_order_deadline_restart_clock(req); /* for the member of a bundle, which the pass has not reached */
-    kw_request_set_state(req, KW_REQ_INFLIGHT);
+    kw_request_set_state(req, state);
+}
+
+void kw_order_queue_unpark(struct kw_request *req) {
+    kw_order_queue_unpark_to(req, KW_REQ_INFLIGHT);
 }
 
 /* ---- Changes of the key families */
@@ -219,6 +229,7 @@ void kw_order_queue_withdraw(struct kw_request *req) {
     }
     req->replay.is_withdrawn = true;
     req->order.awaits_store = false; /* it is replayed after all earlier requests */
+    req->order.needs_locks = false;  /* like the new parts of its command */
     kw_pipeline_wake(req->pipeline);
 }
 

@@ -17,6 +17,8 @@ void kw_order_queue_drop(struct kw_pipeline *pipeline);
 void kw_order_queue_park(struct kw_request *req, uint64_t delay_us);
 /* Marks a parked request as in flight. Call it right before the request is sent. */
 void kw_order_queue_unpark(struct kw_request *req);
+/* Gives it another state instead. For this directory. */
+void kw_order_queue_unpark_to(struct kw_request *req, enum kw_request_state state);
 
 /* Returns true if a later request of the client has completed before this one, without being confirmed. */
 bool kw_order_queue_is_overtaken(const struct kw_request *req);

@@ -11,6 +11,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/retry.h"
+#include "proxy/order/timed_read.h"
 
 enum { SHORT_DELAY_MS = 5, OUTAGE_DELAY_MS = 20, IMMEDIATE_RETRIES = 4, SLOW_FACTOR = 4 };
 
@@ -76,11 +77,16 @@ void kw_order_redirect_await_ask(struct kw_request *req, struct kw_request *wait
     if (req->order.awaits_ask) req->ask_waiter->internal.context = NULL;
     req->order.awaits_ask = true;
     req->ask_waiter = waiter;
+    waiter->order.is_timed = req->order.is_timed;
+    waiter->order.read_us = req->order.read_us;
 }
 
 void kw_order_redirect_end_ask(struct kw_request *req, bool is_confirmed) {
     KW_ASSERT(req->order.awaits_ask);
     req->order.awaits_ask = false;
+    /* The key must have been missing on the source since the read's time, as well as unchanged on the target. */
+    if (req->order.is_timed && !req->ask_waiter->attempt.is_current && !req->pipeline->closing)
+        kw_order_timed_read_note_change(req);
     if (!req->attempt.asking || req->state != KW_REQ_PARKED || req->pipeline->closing) return;
     if (!is_confirmed) kw_order_retry_route_again(req);
     kw_order_queue_schedule_pass(req->pipeline);

@@ -86,7 +86,7 @@ void kw_order_retry_plan_again(struct kw_request *req) {
 
 void kw_order_retry_give_up(struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_PARKED && req->reply.bytes > 0);
-    req->order.must_fail = true;
+    req->order.must_fail = req->pipeline->order.has_retries = true;
 }
 
 void kw_order_retry_forget_rejection(struct kw_request *req) {
@@ -138,7 +138,7 @@ static void find_overtaken(const struct kw_request *done) {
 static KW_NOINLINE void note_reply_while_parked(const struct kw_request *req) {
     struct kw_order_queue *queue = &req->pipeline->order;
     if (req->order.was_rejected && queue->retry_window < UINT8_MAX) queue->retry_window++;
-    if (req->reply_type != '-' && queue->has_retries) find_overtaken(req);
+    if (req->reply_type != '-' && queue->has_retries && !req->order.is_timed) find_overtaken(req);
 }
 
 KW_INLINE void kw_order_retry_note_reply(struct kw_request *req) {

@@ -5,6 +5,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/arrival.h"
+#include "proxy/order/strict.h"
 
 /* A read of many keys on a busy cluster meets some lock every time, so it starts over only once. */
 enum { MAX_RESTARTS = 4, MAX_REPEATED_PARTS = 100 };
@@ -64,6 +65,7 @@ static void restart_part(struct kw_pipeline *pipeline, struct kw_request *part) 
 bool kw_order_split_read_try_restart(struct kw_request *parent) {
     struct kw_request_group *group = parent->group;
     KW_ASSERT(group->pending == 0);
+    if (kw_order_strict_applies(group->parts[0])) return false; /* it is atomic */
     if (!group->is_split || !parent->pipeline || !needs_restart(group)) return false;
     /* After a change of the key families, the parts that have already run may have outdated names. */
     if (parent->replay.is_outdated || parent->parent) return false;

@@ -28,6 +28,7 @@ enum kw_order_hold {
     KW_HOLD_LATER_INFLIGHT, /* it was rejected, and a later request may yet turn out to have overtaken it */
     KW_HOLD_EARLIER_PARKED, /* an earlier request is waiting, or is a cross-slot transaction */
     KW_HOLD_EARLIER_BATCH,  /* likewise, but another transaction can join the batch that this pass is starting */
+    KW_HOLD_EARLIER_MEMBER, /* an earlier request is in a queued batch */
     KW_HOLD_EARLIER_SLOT,   /* it is a transaction, which waits for any earlier request for one of its slots */
     KW_HOLD_TWO_LINKS,      /* earlier requests are in flight on different links */
     KW_HOLD_MIGRATING,      /* the routes have the slot on two nodes, so only one request may be in flight */
@@ -93,12 +94,14 @@ struct kw_order_entry {
     struct kw_order_loss loss;
     uint64_t failed_link_id;   /* a lost link that it has shared with an earlier write that was not resent; or 0 */
     uint64_t retry_us;         /* while it is parked, it is not sent before this time */
+    uint64_t read_us;          /* with `is_timed`: see timed_read.h */
     uint32_t arrival;          /* kw_order_tables.arrivals when it became active */
     uint8_t retries;           /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
     uint8_t lock_waits;        /* how often a lock has rejected it while it was first in its slot */
     uint8_t hold;              /* enum kw_order_hold */
     uint8_t write_kind;        /* enum kw_write_kind */
     uint16_t tag_source;       /* where its keys get their hash tags, once push.c has needed to know */
+    uint8_t aborts;            /* how many batches the command of this part has made abort: see batch.h */
     uint8_t guard : 2;         /* enum kw_order_guard */
     bool needs_multi : 1;      /* only MULTI tells its function's errors from rejections: see bundle.h */
     bool awaits_store : 1;     /* it is a push that the last pass has found behind a write that it must follow */
@@ -117,6 +120,11 @@ struct kw_order_entry {
     bool is_abandoned : 1;     /* its client has disconnected after waiting for it */
     bool awaits_ask : 1;       /* req->ask_waiter is set */
     bool was_resent : 1;       /* a report has allowed that, and it has been counted */
+    bool is_timed : 1;         /* it is a strict read that runs without locks */
+    bool is_stale : 1;         /* with `is_timed`: it is on a link, and runs again whatever it returns */
+    bool needs_locks : 1;      /* it was stale because a key had changed */
+    bool avoids_batches : 1;   /* it has made one abort; a part has this only until it joins the next */
+    bool is_committed : 1;     /* it is BATCHED, and has its place in the order of all commands */
 };
 
 /* One client's active requests, including the parts of split commands, in the order of their arrival. */
@@ -138,7 +146,8 @@ struct kw_order_queue {
     bool has_exclusive : 1;   /* the reply queue has a request with KW_REQF_EXCLUSIVE: see gate.h */
     bool awaits_all : 1;      /* the next command waits until that queue is empty */
     bool has_waiting_push : 1; /* a request may have `awaits_store` */
-    bool has_retries : 1;      /* a parked request may have been sent before, so a later one can overtake it */
+    bool has_retries : 1;      /* a parked request may have been sent before, or must fail */
+    bool has_relaxed : 1;      /* an active request may not be strict */
 };
 
 /* What a pass has found in one slot so far. */
@@ -151,6 +160,9 @@ struct kw_order_slot {
 /* What a pass has found in the requests so far, whatever their slots. */
 struct kw_order_earlier {
     bool has_request;
+    bool has_ordered;                     /* one that a strict request must follow in any slot */
+    bool has_unbatched;                   /* one of those is not in a batch */
+    const struct kw_request *last_member; /* the latest that is */
     bool has_barrier;
     bool has_write;
     bool has_txn;

@@ -3,6 +3,7 @@
 
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/deadline.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/retry.h"
 #include "proxy/order/strict.h"
@@ -23,6 +24,7 @@ bool kw_order_txn_may_join_batch(const struct kw_order_txn *txn) {
 /* The time behind the client's earlier requests does not count, but the time in a canceled batch does. */
 static void update_timeout(struct kw_request *req) {
     struct kw_order_txn *txn = req->order.txn;
+    kw_order_deadline_restart_clock(req);
     if (!txn->since_us)
         txn->since_us = req->start_us;
     else if (!txn->has_deadline)

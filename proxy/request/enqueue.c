@@ -8,9 +8,18 @@
 #include "proxy/request/reply/async.h"
 #include "proxy/request/send/coalesce.h"
 
+/* The reads of a client that is strict only by default obey `read-from`. A transaction uses the primaries anyway. */
+static KW_INLINE bool is_strict(const struct kw_pipeline *pipeline, const struct kw_request *req) {
+    if (!kw_consistency_is_strict(pipeline)) return false;
+    if (KW_LIKELY(kw_server_limits(pipeline->worker->server)->read_from == KW_READ_PRIMARY)) return true;
+    const struct kw_command *cmd = req->plan.cmd;
+    bool is_keyed_read = cmd && cmd->flags & KW_CMD_READONLY && cmd->key_spec_count > 0;
+    return !is_keyed_read || req->plan.flags & KW_REQF_LOCAL || kw_consistency_is_explicit(pipeline);
+}
+
 KW_INLINE void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req) {
     req->pipeline = pipeline;
-    if (KW_UNLIKELY(kw_consistency_is_strict(pipeline))) req->plan.flags |= KW_REQF_STRICT;
+    if (is_strict(pipeline, req)) req->plan.flags |= KW_REQF_STRICT;
     if (KW_UNLIKELY(pipeline->resp3 || pipeline->reply_off || pipeline->reply_skip || pipeline->tracking)) {
         if (pipeline->resp3) req->plan.flags |= KW_REQF_RESP3;
         if (pipeline->reply_off || pipeline->reply_skip) req->delivery.is_silent = true;

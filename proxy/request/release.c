@@ -25,7 +25,7 @@ static void release_part(struct kw_worker *worker, struct kw_request *part) {
     if (part->state == KW_REQ_REPLICATING || (part->state == KW_REQ_PARKED && part->order.has_reply))
         kw_request_confirmation_abandon(worker, part);
     if (part->state == KW_REQ_COALESCED) kw_coalesce_leave(part);
-    if (!kw_request_has_link(part)) {
+    if (!kw_request_has_link(part) && part->state != KW_REQ_BATCHED) {
         kw_request_free(worker, part);
         return;
     }

@@ -6,13 +6,11 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "proxy/core/consistency.h"
 #include "proxy/core/features.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/gate.h"
-#include "proxy/order/strict.h"
 #include "proxy/request/private/private_link.h"
 #include "proxy/request/watch/watch.h"
 #include "proxy/session/intake.h"
@@ -110,13 +108,8 @@ static bool must_pause(const struct kw_session *session) {
     return !kw_flow_control_is_mid_operation(session) && (!kw_watch_is_open(pipeline) || kw_watch_is_lost(pipeline));
 }
 
-static KW_INLINE bool has_enough_requests(const struct kw_pipeline *pipeline) {
-    if (KW_LIKELY(pipeline->inflight < KW_STRICT_MAX_REQUESTS)) return false;
-    return pipeline->inflight >= INFLIGHT_MAX || kw_consistency_is_strict(pipeline);
-}
-
 static KW_INLINE bool is_at_limit(const struct kw_session *session) {
-    return has_enough_requests(&session->pipeline) || window_is_full(session) ||
+    return session->pipeline.inflight >= INFLIGHT_MAX || window_is_full(session) ||
            session->pipeline.held_bytes > WINDOW_BYTES || kw_flow_control_is_backlogged(session);
 }
 

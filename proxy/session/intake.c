@@ -355,7 +355,9 @@ static KW_INLINE void step_fresh(struct kw_session *session, struct input *in) {
     case KW_REQUEST_COMPLETE: {
         size_t len = parse->frame_len;
         struct kw_frame_source frame = {.parse = parse, .base = base, .chunk = in->chunk, .off = in->off, .len = len};
+        session->pipeline.has_more_input = in->len > len;
         if (kw_session_reader.frame(session, &frame)) advance(in, len);
+        session->pipeline.has_more_input = false;
         break;
     }
     case KW_REQUEST_EMPTY: advance(in, parse->frame_len); break;

@@ -365,6 +365,7 @@ static struct kw_tracker *set_options(struct kw_session *session, struct kw_trac
     *options = (struct kw_tracking_options){0};
     tracker->broken = tracker->flush_queued = false;
     session->pipeline.tracking = true;
+    session->pipeline.hides_own_writes = options->noloop;
     set_caching(tracker, session->pipeline.caching);
     return tracker;
 }

@@ -155,18 +155,9 @@ static void on_slots(struct kw_internal_call *own, char *text, size_t len) {
         kw_free(sweep);
 }
 
-/* Such a node would reply -BUSY, and 'script-kill-after' would mistake a new link's login for progress. */
-static bool runs_long_script(const struct kw_node *node) {
-    for (const struct kw_link *link = node->all; link; link = link->next) {
-        if (link->held) return true;
-    }
-    return false;
-}
-
 static void sweep_node(struct kw_txn_scheduler *scheduler, struct kw_node *node) {
-    struct kw_link *link = kw_link_pool_pick(node, KW_LINK_SHARED, 0);
-    bool is_stalled = link && link->head && kw_link_stalled_us(link, kw_worker_now_us(scheduler->worker)) > SWEEP_US;
-    if (!link || is_stalled || !kw_key_locks_enforced(&link->locks)) return;
+    struct kw_link *link = kw_link_pool_pick_for_sweep(node, SWEEP_US);
+    if (!link) return;
     struct sweep *sweep = kw_malloc(sizeof(*sweep));
     *sweep = (struct sweep){.call = {.on_reply = on_slots}, .scheduler = scheduler, .start_us = scheduler->sweep_us};
     if (kw_internal_request_call(link, &sweep->call, "KW.SLOTS 300")) kw_free(sweep);
@@ -179,7 +170,5 @@ void kw_txn_lock_sweep_tick(struct kw_txn_scheduler *scheduler) {
     if (now_us - scheduler->sweep_us < (worker->server->may_lock ? SWEEP_US : IDLE_SWEEP_US)) return;
     scheduler->sweep_us = now_us;
     scheduler->sweeps++;
-    for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        if (node->serves_slots && !node->failed && !runs_long_script(node)) sweep_node(scheduler, node);
-    }
+    for (struct kw_node *node = worker->nodes; node; node = node->next) sweep_node(scheduler, node);
 }

@@ -150,7 +150,6 @@ int kw_link_send_untracked(struct kw_link *link, const char *bytes, size_t len) 
 }
 
 int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off, size_t len) {
-    KW_ASSERT(link->kind == KW_LINK_PRIVATE);
     int err = kw_outq_add_try(&link->out, link->worker->pool, chunk, off, len);
     if (!err) link->enqueued += len;
     return err;

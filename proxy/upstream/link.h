@@ -310,6 +310,11 @@ static KW_INLINE struct kw_link *kw_link_pool_pick_for(struct kw_node *node, con
         return kw_link_pool_borrow(node, req->plan.flags & KW_REQF_RESP3 ? resp3 : resp2, req);
     return req->plan.flags & KW_REQF_RESP3 ? kw_link_pool_pick(node, resp3, id) : kw_link_pool_pick(node, resp2, id);
 }
+/*
+ * Returns a link for a periodic query of a primary's module, or NULL. A node that has owed a reply for `stalled_us` is
+ * skipped, so that the queries do not pile up.
+ */
+struct kw_link *kw_link_pool_pick_for_sweep(struct kw_node *node, uint64_t stalled_us);
 /* Returns true if a client that can do without a private link may take one, because no other would have to wait. */
 bool kw_link_pool_has_plenty(struct kw_node *node);
 /* Counts the node's connections again for that, at most once per second. */
@@ -347,7 +352,7 @@ int kw_link_send_asking(struct kw_link *link, const struct kw_request *req);
 int kw_link_send_untracked(struct kw_link *link, const char *bytes, size_t len);
 /* Puts a streamed request in flight. Its bytes follow through kw_link_send_bytes(). */
 void kw_link_await(struct kw_link *link, struct kw_request *req);
-/* Queues more bytes of a streamed request. The caller marks the link as dirty. */
+/* Queues more bytes of a request, by reference if they are many. The caller marks the link as dirty. */
 int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off, size_t len);
 
 /* Returns how long the node has sent nothing while a reply is due. A request must be in flight. */

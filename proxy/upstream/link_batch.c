@@ -8,6 +8,7 @@
 #include "base/seal_wire.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/upstream/link_ages.h"
 #include "proxy/upstream/link_internal.h"
 #include "proxy/upstream/link_queue.h"
 
@@ -72,8 +73,9 @@ KW_INLINE uint64_t kw_link_batch_add_plain_write(struct kw_link *link) {
 KW_INLINE uint32_t kw_link_batch_scope(const struct kw_request *req, struct kw_arg frame) {
     if (KW_UNLIKELY(req->plan.slot < 0 || req->plan.flags & KW_REQF_WRAPPED_SCRIPT)) return KW_SCOPE_NODE;
     const struct kw_command *cmd = req->plan.cmd;
-    bool has_one_key = cmd->single_key && cmd->origin != KW_COMMAND_LEARNED && !req->plan.skipped_replies &&
-                       !(req->plan.flags & KW_REQF_RUNS_SCRIPTS);
+    bool is_part_with_one_key = req->parent && req->parent->group->is_split && !(req->plan.flags & KW_REQF_MULTIKEY);
+    bool has_one_key = (cmd->single_key || is_part_with_one_key) && cmd->origin != KW_COMMAND_LEARNED &&
+                       !req->plan.skipped_replies && !(req->plan.flags & KW_REQF_RUNS_SCRIPTS);
     struct kw_arg key = frame; /* of an upload */
     if (has_one_key && !req->attempt.is_streamed)
         has_one_key = frame.data && kw_request_parser_peek_arg(frame.data, frame.len, 1, &key);
@@ -81,15 +83,18 @@ KW_INLINE uint32_t kw_link_batch_scope(const struct kw_request *req, struct kw_a
                        : kw_seal_wire_slot_scope(req->plan.slot);
 }
 
+static KW_INLINE void hold_reply(struct kw_link *link, struct kw_request *req) {
+    if (KW_UNLIKELY(link->batch.reply_bytes > REPLY_BYTES_MAX) && !req->attempt.is_bundled)
+        (void)kw_link_batch_end(link); /* the flush reports a failure */
+    link->batch.reply_bytes += req->pipeline->reply_avg;
+    req->attempt.is_sealed = true;
+}
+
 KW_INLINE void kw_link_batch_add(struct kw_link *link, struct kw_request *req, struct kw_arg frame) {
     bool is_write = req->plan.flags & KW_REQF_DURABLE;
     if (KW_UNLIKELY(!kw_link_batch_has_seals(link, is_write ? req->plan.durability : (struct kw_durability){0})))
         return;
-    if (KW_UNLIKELY(link->batch.reply_bytes > REPLY_BYTES_MAX) && !req->attempt.is_bundled)
-        (void)kw_link_batch_end(link); /* the flush reports a failure */
-
-    link->batch.reply_bytes += req->pipeline->reply_avg;
-    req->attempt.is_sealed = true;
+    hold_reply(link, req);
     req->attempt.mark = mark_of(link);
     if (is_write) {
         req->attempt.read = 0;
@@ -98,6 +103,16 @@ KW_INLINE void kw_link_batch_add(struct kw_link *link, struct kw_request *req, s
     } else {
         req->attempt.read = kw_link_batch_add_read(link, kw_link_batch_scope(req, frame));
     }
+}
+
+KW_INLINE void kw_link_batch_add_timed(struct kw_link *link, struct kw_request *req, struct kw_arg frame) {
+    if (!req->attempt.is_sealed) {
+        hold_reply(link, req);
+        req->attempt.needs_no_seal = true;
+        req->attempt.read = append_scope(&link->batch.reads, kw_link_batch_scope(req, frame));
+    }
+    req->attempt.is_current = false;
+    link->batch.needs_ages = true;
 }
 
 void kw_link_batch_force_seal(struct kw_link *link) {
@@ -135,16 +150,20 @@ static char *put_fields(char *at, const uint64_t *fields, size_t count, const st
     return at + count * sizeof(*fields);
 }
 
-/* Appends `head`, the scopes and the end of their bulk string, and empties the scopes. Returns 0 or KW_ENOMEM. */
-static int append_command(struct kw_link *link, struct kw_outq *queue, struct kw_arg head, struct kw_str *scopes) {
+static void clear_scopes(struct kw_str *scopes) {
+    if (scopes->cap > KEPT_SCOPE_BYTES) kw_str_deinit(scopes);
+    scopes->len = 0;
+}
+
+/* Appends `head`, the scopes and the end of their bulk string. Returns 0 or KW_ENOMEM. */
+static int append_command(struct kw_link *link, struct kw_outq *queue, struct kw_arg head,
+                          const struct kw_str *scopes) {
     struct kw_pool *pool = link->worker->pool;
     size_t len = head.len + scopes->len + 2;
     bool is_copied = kw_outq_copy_try(queue, pool, head.data, head.len, KW_LINK_OUT_CHUNK) &&
                      (!scopes->len || kw_outq_copy_try(queue, pool, scopes->data, scopes->len, KW_LINK_OUT_CHUNK)) &&
                      kw_outq_copy_try(queue, pool, "\r\n", 2, KW_LINK_OUT_CHUNK);
     link->enqueued += len;
-    if (scopes->cap > KEPT_SCOPE_BYTES) kw_str_deinit(scopes);
-    scopes->len = 0;
     return is_copied ? 0 : KW_ENOMEM;
 }
 
@@ -165,7 +184,9 @@ static int queue_mark(struct kw_link *link) {
     kw_link_insert_internal(link, batch->last, &kw_ignore_reply)->attempt.link_end = start + 1;
     batch->needs_mark = false;
     batch->has_mark = true;
-    return append_command(link, &batch->ended, (struct kw_arg){head, (size_t)(at - head)}, &batch->writes);
+    int err = append_command(link, &batch->ended, (struct kw_arg){head, (size_t)(at - head)}, &batch->writes);
+    clear_scopes(&batch->writes);
+    return err;
 }
 
 static int queue_seal(struct kw_link *link) {
@@ -179,6 +200,7 @@ static int queue_seal(struct kw_link *link) {
     };
     char head[HEAD_MAX], *at = put_fields(mempcpy(head, name, sizeof(name) - 1), fields, KW_SEAL_FIELDS, &batch->reads);
     int err = append_command(link, &link->out, (struct kw_arg){head, (size_t)(at - head)}, &batch->reads);
+    clear_scopes(&batch->reads);
     struct kw_request *seal = kw_link_insert_internal(link, link->tail, &kw_link_seals_receipt_handler);
     seal->attempt.link_end = link->enqueued;
     seal->internal.number = batch->is_forced;
@@ -186,9 +208,23 @@ static int queue_seal(struct kw_link *link) {
     return err;
 }
 
+static int queue_ages(struct kw_link *link) {
+    static const char name[] = "*2\r\n$6\r\nKW.AGE\r\n";
+    struct kw_link_batch *batch = &link->batch;
+    char head[HEAD_MAX], *at = put_fields(mempcpy(head, name, sizeof(name) - 1), NULL, 0, &batch->reads);
+    int err = append_command(link, &link->out, (struct kw_arg){head, (size_t)(at - head)}, &batch->reads);
+    kw_link_insert_internal(link, link->tail, &kw_link_ages_handler)->attempt.link_end = link->enqueued;
+    batch->needs_ages = false;
+    if (batch->needs_seal) return err;
+    clear_scopes(&batch->reads);
+    batch->reply_bytes = 0;
+    return err;
+}
+
 int kw_link_batch_end(struct kw_link *link) {
     struct kw_link_batch *batch = &link->batch;
     if (batch->needs_mark && queue_mark(link)) batch->has_failed = true;
+    if (batch->needs_ages && queue_ages(link)) batch->has_failed = true;
     if (!batch->awaits_reply && (batch->has_mark || batch->needs_seal)) {
         if (batch->needs_seal && queue_seal(link)) batch->has_failed = true;
         link->marks.sent += 2;

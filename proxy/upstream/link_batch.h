@@ -16,7 +16,7 @@ struct kw_link_batch {
     struct kw_str writes;    /* the scopes of its durable writes */
     struct kw_str reads;     /* the scopes that it reads */
     size_t reply_bytes;      /* how large its replies are expected to be */
-    bool needs_mark, needs_seal, is_forced;
+    bool needs_mark, needs_seal, needs_ages, is_forced;
     bool has_failed;   /* for lack of memory */
     bool has_mark;     /* it has been queued, and the seal has not */
     bool awaits_reply; /* nothing may follow its last command before the reply to that */
@@ -30,6 +30,8 @@ uint32_t kw_link_batch_scope(const struct kw_request *req, struct kw_arg frame);
 
 /* Adds such a request, which has KW_REQF_SEALED. */
 void kw_link_batch_add(struct kw_link *link, struct kw_request *req, struct kw_arg frame);
+/* Adds a timed read (order/timed_read.h), after the previous function if that applies. */
+void kw_link_batch_add_timed(struct kw_link *link, struct kw_request *req, struct kw_arg frame);
 /* Adds a write that is not durable. Returns its mark, or 0 if it gets none. */
 uint64_t kw_link_batch_add_plain_write(struct kw_link *link);
 /* Adds a durable write of a scope (base/seal_wire.h). Returns its mark. */

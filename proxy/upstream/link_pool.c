@@ -279,3 +279,18 @@ void kw_link_pool_close_all(struct kw_worker *worker) {
         node->in_topology = false;
     }
 }
+
+/* Such a node would reply -BUSY, and 'script-kill-after' would mistake a new link's login for progress. */
+static bool runs_long_script(const struct kw_node *node) {
+    for (const struct kw_link *link = node->all; link; link = link->next) {
+        if (link->held) return true;
+    }
+    return false;
+}
+
+struct kw_link *kw_link_pool_pick_for_sweep(struct kw_node *node, uint64_t stalled_us) {
+    if (!node->serves_slots || node->failed || runs_long_script(node)) return NULL;
+    struct kw_link *link = kw_link_pool_pick(node, KW_LINK_SHARED, 0);
+    if (!link || !kw_key_locks_enforced(&link->locks)) return NULL;
+    return link->head && kw_link_stalled_us(link, kw_worker_now_us(node->worker)) > stalled_us ? NULL : link;
+}

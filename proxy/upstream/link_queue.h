@@ -24,7 +24,7 @@ static KW_INLINE void kw_link_queue_expect_reply(struct kw_link *link, struct kw
     if (KW_UNLIKELY(req->reply.bytes > 0)) kw_request_clear_reply(link->worker, req);
     req->reply_type = 0;
     req->attempt.skip = req->plan.skipped_replies;
-    req->attempt.has_queue_error = req->attempt.is_sealed = false;
+    req->attempt.has_queue_error = req->attempt.is_sealed = req->attempt.needs_no_seal = false;
     req->attempt.mark = 0;
 }
 

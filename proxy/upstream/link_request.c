@@ -64,6 +64,8 @@ static KW_INLINE int begin_send(struct kw_link *link, struct kw_request *req, co
         req->attempt.mark = kw_link_batch_add_plain_write(link);
     else if (kw_request_is_blocking(req))
         req->attempt.mark = kw_link_batch_mark(link);
+    if (req->order.is_timed)
+        kw_link_batch_add_timed(link, req, bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame));
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;
     if (KW_UNLIKELY(req->plan.flags & special) && prepare(link, req, bytes, len)) return KW_ENOMEM;

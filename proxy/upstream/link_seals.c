@@ -140,16 +140,25 @@ void kw_link_seals_update(struct kw_node *primary) {
 
 /* ---- Receipts */
 
-/* No read was dirty. A write is here only if it came from a lost link, and then awaits a later seal. */
-static void take_all_clean(struct kw_link *link) {
+/* Releases the unsealed waiters that are reads, or only those that need no seal. */
+static KW_INLINE void release_reads(struct kw_link *link, bool only_exempt) {
     struct kw_seal_waiters *list = &link->seals.unsealed;
     struct kw_request *kept = NULL;
     for (struct kw_request *req; !kw_link_is_closing(link) && (req = kept ? kept->attempt.link_next : list->head);) {
-        if (KW_LIKELY(req->attempt.read > 0))
+        if (KW_LIKELY(only_exempt ? req->attempt.needs_no_seal : req->attempt.read > 0))
             finish(link, take_next(list, kept), NULL);
         else
             kept = req;
     }
+}
+
+void kw_link_seals_release_exempt(struct kw_link *link) {
+    release_reads(link, true);
+}
+
+/* No read was dirty. A write is here only if it came from a lost link, and then awaits a later seal. */
+static void take_all_clean(struct kw_link *link) {
+    release_reads(link, false);
 }
 
 static void take_receipt(struct kw_link *link, const struct kw_receipt *receipt) {

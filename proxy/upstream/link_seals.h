@@ -60,6 +60,9 @@ static inline bool kw_link_seals_have_waiters(const struct kw_link_seals *seals)
     return seals->unsealed.head || seals->numbered.head;
 }
 
+/* Releases the waiters with attempt.needs_no_seal. */
+void kw_link_seals_release_exempt(struct kw_link *link);
+
 /* Releases the waiters that are confirmed now. Call it after a report of one of this primary's replicas. */
 void kw_link_seals_update(struct kw_node *primary);
 

@@ -114,6 +114,7 @@ proxy/txn/queue
 proxy/txn/jobs
 proxy/txn/blocking
 proxy/txn
+proxy/batch
 proxy/locks proxy/drain
 proxy/families proxy/clients
 proxy/keyspace proxy/acl

@@ -32,11 +32,11 @@ REQUEST_WRITERS = {
     ("plan", "kw_request_plan"): rf"(?!{SENDING})",
     ("order", "kw_order_entry"): r"order/",
     ("order", "kw_order_queue"): r"order/",
-    ("attempt", "kw_request_attempt"): r"order/|upstream/|request/|dispatch/dispatch\.c|txn/",
+    ("attempt", "kw_request_attempt"): r"order/|upstream/|request/|dispatch/dispatch\.c|txn/|batch/members\.c",
     ("replay", "kw_request_replay"): r"families/|dispatch/|multi/|txn/|order/queue\.c|request/(?:fan_out|blocking/wait_queue)\.c|core/(?:request|client_command)\.c",
     ("blocking", "kw_request_blocking"): r"request/|clients/unblock\.c|txn/",
     ("fence", "kw_request_fence"): r"locks/|multi/multi\.c",
-    ("tracking", "kw_request_tracking"): r"tracking/|request/(?:enqueue|fan_out)\.c|txn/",
+    ("tracking", "kw_request_tracking"): r"tracking/|request/(?:enqueue|fan_out)\.c|txn/|batch/members\.c",
     ("coalesced", "kw_request_coalesced"): r"request/send/coalesce\.c",
 }
 # Only proxy/order/ decides that a request waits or is sent again.

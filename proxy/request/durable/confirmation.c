@@ -38,6 +38,7 @@ KW_INLINE void kw_request_confirmation_await(struct kw_link *link, struct kw_req
 void kw_request_confirmation_resume(struct kw_link *link, struct kw_request *req) {
     kw_order_queue_unpark(req);
     req->attempt.mark = req->attempt.read = 0;
+    req->attempt.needs_no_seal = false;
     kw_request_confirmation_await(link, req);
     kw_link_batch_force_seal(link);
 }
@@ -110,8 +111,16 @@ void kw_request_confirmation_finish(struct kw_link *link, struct kw_request *req
         !link->node->seals.shard.is_leased)
         kw_order_queue_note_unchecked(req);
     if (KW_UNLIKELY(req->plan.flags & KW_REQF_EXCLUSIVE)) end_exclusive(link, req);
-    kw_order_queue_remove(req);
-    kw_reply_queue_complete_inline(link->worker, req);
+    struct kw_pipeline *pipeline = req->pipeline;
+    bool is_timed = req->order.is_timed;
+    if (is_timed) {
+        kw_order_timed_read_note_reply(req);
+        req = kw_order_timed_read_take_next(pipeline);
+    }
+    for (; req; req = is_timed ? kw_order_timed_read_take_next(pipeline) : NULL) {
+        kw_order_queue_remove(req);
+        kw_reply_queue_complete_inline(link->worker, req);
+    }
 }
 
 /* ---- Migrating slots */
@@ -134,8 +143,11 @@ void kw_request_confirmation_await_ask(struct kw_link *link, struct kw_request *
     static const struct kw_reply_handler handler = {.reply = on_ask_confirmed, .lost = on_ask_lost};
     struct kw_durability level = req->plan.durability;
     if (req->plan.flags & KW_REQF_CHECKED) level = (struct kw_durability){.is_auto = true};
-    if (!kw_durability_is_set(level) || !kw_link_batch_has_seals(link, level)) return;
+    bool needs_seal = kw_durability_is_set(level) && kw_link_batch_has_seals(link, level);
+    if (!needs_seal && !req->attempt.needs_no_seal) return;
     if (!req->attempt.is_sealed) kw_link_batch_force_seal(link); /* it is the probe of an upload */
     uint32_t read = req->attempt.is_sealed ? req->attempt.read : 0;
-    kw_order_redirect_await_ask(req, kw_link_seals_await(link, read, level, &handler, req));
+    struct kw_request *waiter = kw_link_seals_await(link, read, level, &handler, req);
+    waiter->attempt.needs_no_seal = req->attempt.needs_no_seal;
+    kw_order_redirect_await_ask(req, waiter);
 }

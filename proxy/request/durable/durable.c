@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "base/safety_times.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/request/blocking/unblock.h"
 #include "proxy/upstream/link.h"
@@ -185,7 +186,7 @@ bool kw_durable_settle(const struct kw_worker *worker) {
     const struct kw_node *node = worker->routes.leaving;
     if (!node) return true;
     if (!is_handing_over(node)) return false;
-    bool is_settled = node->seals.steps == 0;
+    bool is_settled = node->seals.steps == 0 && !kw_features.needs_leaving_node(worker);
     for (const struct kw_link *link = node->all; link; link = link->next) is_settled &= settle_link(link);
     return is_settled;
 }

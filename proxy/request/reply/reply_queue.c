@@ -28,7 +28,7 @@ enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
 enum { WHY_MAX = 400 };
 
 static struct kw_request *failed_part(const struct kw_request_group *group) {
-    struct kw_request *failed = group->cause;
+    struct kw_request *failed = group->cause && group->cause->reply_type == '-' ? group->cause : NULL;
     for (uint32_t i = 0; i < group->part_count; i++) {
         struct kw_request *part = group->parts[i];
         if (part->reply_type != '-') continue;

@@ -56,7 +56,7 @@ static bool reply_missing_nodes(struct kw_worker *worker, struct kw_request *req
     return req->plan.flags & KW_REQF_DURABLE && kw_durable_reply_noreplicas(worker, req);
 }
 
-KW_NOINLINE void kw_request_expiry_fail(struct kw_worker *worker, struct kw_request *req) {
+void kw_request_expiry_explain(struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->state != KW_REQ_INFLIGHT);
     kw_order_loss_drop_reply(req);
     if (kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT) {
@@ -67,6 +67,10 @@ KW_NOINLINE void kw_request_expiry_fail(struct kw_worker *worker, struct kw_requ
     } else if (!reply_missing_nodes(worker, req) && req->reply.bytes == 0) {
         reply_unavailable(worker, req); /* it has kept no rejection either */
     }
+}
+
+KW_NOINLINE void kw_request_expiry_fail(struct kw_worker *worker, struct kw_request *req) {
+    kw_request_expiry_explain(worker, req);
     complete_timed_out(worker, req);
 }
 

@@ -7,6 +7,8 @@
 
 /* Fails an active request that is on no link. */
 void kw_request_expiry_fail(struct kw_worker *worker, struct kw_request *req);
+/* Only sets the error that the previous function would give it. */
+void kw_request_expiry_explain(struct kw_worker *worker, struct kw_request *req);
 
 /* Holds a parked request that got no link, or fails it if that is because of the node's connection limits. */
 enum kw_order_result kw_request_expiry_await_link(struct kw_worker *worker, struct kw_request *req);

@@ -15,6 +15,11 @@ static const char *const errors[] = {
     [KW_LOSS_TOO_LATE] = "TRYAGAIN The node was lost, and the command has not been repeated. Nothing was changed.",
 };
 
+void kw_inquiry_reply_error(struct kw_worker *worker, struct kw_request *req, enum kw_order_loss_decision decision) {
+    KW_ASSERT(decision >= KW_LOSS_IN_DOUBT);
+    kw_request_reply_error(worker, req, "%s", errors[decision]);
+}
+
 bool kw_inquiry_allows_resend(struct kw_link *link, struct kw_request *req, enum kw_order_result *result) {
     const struct kw_mark_report *report = kw_marks_get_report(link, req->order.loss.link_id);
     if (!report) {
@@ -31,7 +36,7 @@ bool kw_inquiry_allows_resend(struct kw_link *link, struct kw_request *req, enum
         kw_request_confirmation_resume(link, req);
         return false;
     }
-    kw_request_reply_error(link->worker, req, "%s", errors[decision]);
+    kw_inquiry_reply_error(link->worker, req, decision);
     kw_reply_queue_complete_active(link->worker, req);
     *result = KW_ORDER_COMPLETED;
     return false;

@@ -2,6 +2,7 @@
  * only. */
 #pragma once
 
+#include "proxy/order/loss.h"
 #include "proxy/order/pass.h"
 
 /* The errors for a request that is not repeated after its link was lost. */
@@ -15,3 +16,6 @@
  * `*result` for the pass. The request must have kw_order_loss_is_pending().
  */
 bool kw_inquiry_allows_resend(struct kw_link *link, struct kw_request *req, enum kw_order_result *result);
+
+/* Sets the reply of a request that is not sent again. */
+void kw_inquiry_reply_error(struct kw_worker *worker, struct kw_request *req, enum kw_order_loss_decision decision);

@@ -123,7 +123,7 @@ static void note_conflict(struct kw_link *link, const struct kw_request *req) {
     }
 }
 
-static void reply_parked(struct kw_worker *worker, struct kw_request *req) {
+void kw_lock_retry_reply_parked(struct kw_worker *worker, struct kw_request *req) {
     if (kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT) {
         kw_request_reply_error(
             worker, req,
@@ -141,7 +141,7 @@ static bool resend(struct kw_link *link, struct kw_request *req, bool was_evicte
     struct kw_worker *worker = link->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     if (!is_fenced && kw_order_locks_is_futile(req)) {
-        reply_parked(worker, req);
+        kw_lock_retry_reply_parked(worker, req);
         return false;
     }
     join_blocked_order(req);

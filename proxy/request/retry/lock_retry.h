@@ -22,3 +22,5 @@ bool kw_lock_retry_waits_for_older(struct kw_worker *worker, struct kw_request *
 bool kw_lock_retry_is_recent(const struct kw_node *node);
 /* Sets the reply of a request that the node has rejected until `request-timeout`. It names the cause. */
 void kw_lock_retry_reply_timeout(const struct kw_node *node, struct kw_request *req);
+/* Sets the reply of a request for which kw_order_locks_is_futile() is true. */
+void kw_lock_retry_reply_parked(struct kw_worker *worker, struct kw_request *req);

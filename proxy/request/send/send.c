@@ -111,6 +111,7 @@ static enum kw_order_result carry_out(struct kw_worker *worker, const struct kw_
     switch (step->action) {
     case KW_ORDER_SEND: return send_parked(worker, step);
     case KW_ORDER_START: return kw_features.start_txn(step->req) ? KW_ORDER_SENT : KW_ORDER_HELD;
+    case KW_ORDER_BATCH: return kw_features.join_batch(step) ? KW_ORDER_SENT : KW_ORDER_HELD;
     case KW_ORDER_FAIL: break;
     }
     if (kw_order_outcome_judge(step->req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT)

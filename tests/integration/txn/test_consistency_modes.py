@@ -35,7 +35,7 @@ class ModeTest(ComparisonTest):
         node = self.node_of(key)
 
         def attempts():
-            return error_replies(node) + node.calls("kw.step")
+            return error_replies(node) + sum(map(node.calls, ("kw.step", "kw.prepare", "kw.prepare_ro")))
 
         goal = attempts() + 8
         wait_until(lambda: attempts() >= goal, 15, "the proxy to retry")

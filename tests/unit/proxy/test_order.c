@@ -129,6 +129,7 @@ static void test_other_slots_do_not_wait(void **state KW_UNUSED) {
 static void test_waits_for_later_inflight_request(void **state KW_UNUSED) {
     struct kw_request *parked = add(5, NULL, 0);
     struct kw_request *later = add(5, links[0], 0);
+    pipeline->order.has_retries = true;
     assert_pass(0, NULL);
     assert_true(parked->order.hold == KW_HOLD_LATER_INFLIGHT);
     kw_request_set_state(later, KW_REQ_DONE);
@@ -344,9 +345,12 @@ static void test_invalid_transitions_abort(void **state KW_UNUSED) {
         [KW_REQ_NEW] =
             {[KW_REQ_COALESCED] = true, [KW_REQ_PARKED] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
         [KW_REQ_COALESCED] = {[KW_REQ_PARKED] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
-        [KW_REQ_PARKED] = {[KW_REQ_NEW] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
+        [KW_REQ_PARKED] =
+            {[KW_REQ_NEW] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_BATCHED] = true, [KW_REQ_DONE] = true},
         [KW_REQ_INFLIGHT] = {[KW_REQ_PARKED] = true, [KW_REQ_REPLICATING] = true, [KW_REQ_DONE] = true},
-        [KW_REQ_REPLICATING] = {[KW_REQ_PARKED] = true, [KW_REQ_DONE] = true},
+        [KW_REQ_REPLICATING] = {[KW_REQ_PARKED] = true, [KW_REQ_ANSWERED] = true, [KW_REQ_DONE] = true},
+        [KW_REQ_ANSWERED] = {[KW_REQ_PARKED] = true, [KW_REQ_DONE] = true},
+        [KW_REQ_BATCHED] = {[KW_REQ_PARKED] = true, [KW_REQ_DONE] = true},
         [KW_REQ_DONE] = {[KW_REQ_NEW] = true},
     };
     for (int from = 0; from < STATES; from++) {

@@ -78,6 +78,7 @@ static void run_iteration(unsigned fault_period) {
         if (sim_random(fault_period) == 0) nodes_inject_fault();
     }
     move_packets();
+    batches_advance();
     if (sim_random(4) == 0) driver_finish_delegated(client);
     if (sim_random(8) == 0) nodes_advance_migration((int)sim_random(SLOTS));
     if (sim_random(64) == 0) driver_refresh_topology();
@@ -110,12 +111,15 @@ static void configure(unsigned seed, struct kw_limits *limits) {
     sim.lacks_leases = sim.durable != DURABLE_AUTO && sim_random(2);
     coverage.seeds[sim.strict][sim.durable]++;
     limits->consistency = sim.strict == STRICT_PROXY ? KW_CONSISTENCY_STRICT : KW_CONSISTENCY_PER_SLOT;
+    if (sim.strict == STRICT_DEFAULT) limits->consistency = KW_CONSISTENCY_DEFAULT;
+    limits->read_from = sim.strict == STRICT_DEFAULT && sim_random(2) ? KW_READ_REPLICA : KW_READ_PRIMARY;
     limits->durable = (struct kw_durability){.is_auto = sim.durable == DURABLE_AUTO,
                                              .replicas = sim.durable == DURABLE_REPLICAS,
                                              .in_sync = sim.durable == DURABLE_IN_SYNC};
     for (unsigned client = 0; client < CLIENTS; client++) {
         struct kw_pipeline *pipeline = &sim.pipelines[client];
         if (sim.strict == STRICT_USER && sim_random(2)) pipeline->consistency = KW_CONSISTENCY_STRICT;
+        pipeline->tracking = pipeline->caches = sim_random(16) == 0;
         kw_durable_set_user(pipeline, (struct kw_durability){.in_sync = sim.durable == DURABLE_USER && sim_random(2)});
     }
 }
@@ -123,14 +127,20 @@ static void configure(unsigned seed, struct kw_limits *limits) {
 static void set_up(unsigned seed, bool traces) {
     static struct kw_limits limits;
     static struct kw_server server = {.limits = &limits};
-    sim = (struct sim){.random = seed, .traces = traces, .worker = kw_calloc(1, sizeof(*sim.worker))};
+    static struct batch batches[MAX_BATCHES];
+    for (size_t i = 0; i < MAX_BATCHES; i++) batches[i].state = batches[i].count = 0;
+    sim =
+        (struct sim){.random = seed, .traces = traces, .worker = kw_calloc(1, sizeof(*sim.worker)), .queued = batches};
     sim.module = sim_random(2) ? MODULE : sim_random(2) ? MODULE_WITHOUT_CHAINS : NO_MODULE;
     sim.has_only_locks = sim.module != NO_MODULE && sim_random(3) == 0;
     sim.crashes_often = sim.module != NO_MODULE && !sim.has_only_locks && sim_random(2);
     sim.has_database = sim_random(3) == 0;
     limits.resend_writes = true;
     limits.request_timeout_us = sim.has_only_locks ? 5000 * 1000 : 100 * 1000;
+    server.may_lock = sim.module != NO_MODULE && sim_random(4) > 0;
+    server.is_per_slot_by_default = !server.may_lock;
     sim.worker->server = &server;
+    sim.worker->links.module = sim.module == NO_MODULE ? KW_MODULE_ABSENT : KW_MODULE_LOADED;
     sim.worker->pool = kw_pool_new();
     sim.worker->clock = (struct kw_worker_clock){.now_us = START_US, .now_valid = true};
     for (unsigned client = 0; client < CLIENTS; client++)
@@ -186,6 +196,8 @@ static void test_every_rule_has_applied(void **state KW_UNUSED) {
     assert_true(coverage.undone_writes > 0 && coverage.kept_reads > 0);
     assert_true(coverage.gate_waits > 0 && coverage.returned > 0 && coverage.renewals > 0);
     assert_true(coverage.hopeless > 0 && coverage.shared_timeouts > 0);
+    assert_true(coverage.timed_reads > 0 && coverage.timed_parts > 0 && coverage.repeated_reads > 0);
+    assert_true(coverage.batches_aborted > 0 && coverage.batches_overlapped > 0);
 }
 
 static void test_every_setting_has_applied(void **state KW_UNUSED) {
@@ -199,10 +211,11 @@ static void test_every_setting_has_applied(void **state KW_UNUSED) {
 
 /* tests/tools/check_structure.py keeps this list complete. No client's request is KW_REQF_INTERNAL. */
 static void test_every_flag_that_order_reads_was_set(void **state KW_UNUSED) {
-    const uint32_t flags = KW_REQF_ADMIN | KW_REQF_ANY_SLOT | KW_REQF_DURABLE | KW_REQF_EXCLUSIVE | KW_REQF_LOCAL |
-                           KW_REQF_MULTIKEY | KW_REQF_PUBLISH | KW_REQF_PUSHES | KW_REQF_READONLY | KW_REQF_READS_TIME |
-                           KW_REQF_RUN | KW_REQF_RUNS_SCRIPTS | KW_REQF_SCRIPT | KW_REQF_SHARD | KW_REQF_STEPS |
-                           KW_REQF_STORES | KW_REQF_STRICT | KW_REQF_UNBOUNDED | KW_REQF_WATCH | KW_REQF_WRAPPED_SCRIPT;
+    const uint32_t flags = KW_REQF_ADMIN | KW_REQF_ANY_SLOT | KW_REQF_BATCHABLE | KW_REQF_CACHED | KW_REQF_DURABLE |
+                           KW_REQF_EXCLUSIVE | KW_REQF_LOCAL | KW_REQF_MULTIKEY | KW_REQF_PUBLISH | KW_REQF_PUSHES |
+                           KW_REQF_READONLY | KW_REQF_READS_TIME | KW_REQF_RUN | KW_REQF_RUNS_SCRIPTS | KW_REQF_SCRIPT |
+                           KW_REQF_SHARD | KW_REQF_STEPS | KW_REQF_STORES | KW_REQF_STRICT | KW_REQF_UNBOUNDED |
+                           KW_REQF_WATCH | KW_REQF_WRAPPED_SCRIPT;
     assert_int_equal(flags & ~coverage.flags, 0);
 }
 

@@ -24,6 +24,7 @@ static const struct {
     [SPLIT_READ] = {"mget", "MGET %s %s", 2, 6, 0},
     [MGET] = {"mget", "MGET %s %s", 2, 6, KW_REQF_MULTIKEY},
     [MSET] = {"mset", "MSET %s 1 %s 1", 2, 8, KW_REQF_MULTIKEY},
+    [SPLIT_WRITE] = {"mset", "MSET %s 1 %s 1", 2, 4, 0},
     [LMOVE] = {"lmove", "LMOVE %s %s LEFT LEFT", 2, 6, KW_REQF_MULTIKEY},
     [MULTI] = {"exec", "MSET %s 1 %s 1", 2, 4, KW_REQF_MULTIKEY | KW_REQF_STORES},
     [PUSHING_MULTI] = {"exec", "LPUSH %s 1", 1, 1, KW_REQF_MULTIKEY | KW_REQF_PUSHES},
@@ -49,6 +50,12 @@ static const struct kw_command *command_of(const struct op *op) {
     return cmd;
 }
 
+/* The samples for `keyway-cli advice` need a session. */
+bool __wrap_kw_order_costs_is_due(void);
+bool __wrap_kw_order_costs_is_due(void) {
+    return false;
+}
+
 /* ---- Commands */
 
 static enum op_kind random_kind(int client) {
@@ -56,7 +63,10 @@ static enum op_kind random_kind(int client) {
     for (int kind = 0; kind < OP_KINDS; kind++) total += kinds[kind].weight;
     enum op_kind kind = 0;
     for (unsigned left = sim_random(total); left >= kinds[kind].weight; kind++) left -= kinds[kind].weight;
-    if (kind == SPLIT_READ && kw_consistency_is_strict(&sim.pipelines[client])) kind = TXN;
+    bool is_strict = kw_consistency_is_strict(&sim.pipelines[client]);
+    bool may_split = kw_order_batch_is_available(sim.worker) && !sim.pipelines[client].tracking;
+    if (kind == SPLIT_WRITE && !is_strict) kind = MSET;
+    if ((kind == SPLIT_READ || kind == SPLIT_WRITE) && is_strict && !may_split) kind = TXN;
     bool needs_module = kind == TXN || kind == WRAPPED_SCRIPT;
     return needs_module && sim.module == NO_MODULE ? MSET : kind;
 }
@@ -96,18 +106,18 @@ void clients_broadcast(struct op *op) {
     kw_str_deinit(&frame);
 }
 
-static void send_split_read(struct op *op) {
+static void send_split(struct op *op) {
     struct kw_request_group *group = op->req->group = kw_request_group_new(2, 0);
     group->is_split = true;
     unsigned count = 0;
     for (int key = 0; key < SLOTS * KEYS_PER_SLOT; key++) {
         if (!(op->keys & 1U << key)) continue;
         struct kw_str frame = {0};
-        kw_resp_command(&frame, "MGET k%d", key);
-        group->parts[count] = new_part(op, key / KEYS_PER_SLOT, &frame);
-        driver_send(group->parts[count++]);
+        kw_resp_command(&frame, op->kind == SPLIT_READ ? "MGET k%d" : "MSET k%d 1", key);
+        group->parts[count++] = new_part(op, key / KEYS_PER_SLOT, &frame);
         kw_str_deinit(&frame);
     }
+    for (unsigned i = 0; i < count; i++) driver_send(group->parts[i]);
 }
 
 static void send_txn(struct op *op) {
@@ -124,8 +134,7 @@ static struct kw_str write_frame(struct op *op) {
     char names[2][8] = {""};
     int slot = op->slot;
     for (unsigned i = 0; i < kinds[op->kind].key_count; i++) {
-        if ((op->kind == TXN || op->kind == SPLIT_READ) && i > 0)
-            slot = (slot + 1 + (int)sim_random(SLOTS - 1)) % SLOTS;
+        if ((op->kind == TXN || is_split(op)) && i > 0) slot = (slot + 1 + (int)sim_random(SLOTS - 1)) % SLOTS;
         unsigned key = (unsigned)slot * KEYS_PER_SLOT + sim_random(KEYS_PER_SLOT);
         snprintf(names[i], sizeof(names[i]), "k%c", '0' + key);
         op->keys |= 1U << key;
@@ -148,6 +157,9 @@ static void plan(struct op *op) {
         req->plan.skipped_replies = 2;
         kw_durable_mark(sim.worker, req); /* as multi/multi.c does, because EXEC itself is no write */
     }
+    bool may_batch = op->kind == MULTI || op->kind == PUSHING_MULTI || op->kind == CACHED_SCRIPT || op->kind == TXN;
+    if (may_batch && req->plan.flags & KW_REQF_STRICT && sim_random(4) > 0) req->plan.flags |= KW_REQF_BATCHABLE;
+    op->arrival_effect = sim.effects;
     op->flags = req->plan.flags;
     coverage.flags |= op->flags;
 }
@@ -160,8 +172,8 @@ static void start(struct op *op) {
         clients_broadcast(op);
     else if (is_local(op))
         clients_complete(op->req, ++sim.effects);
-    else if (op->kind == SPLIT_READ)
-        send_split_read(op);
+    else if (is_split(op))
+        send_split(op);
     else if (op->kind == TXN)
         send_txn(op);
     else
@@ -182,12 +194,15 @@ static bool try_start(struct op *op) {
 
 void clients_issue(int client) {
     int favorite_slot = (int)sim_random(SLOTS);
+    bool reads_mostly = sim_random(4) == 0;
     for (unsigned left = 1 + sim_random(8); left > 0; left--) {
+        sim.pipelines[client].has_more_input = left > 1 && sim_random(4) > 0;
         if (sim.issued[client] == OPS_PER_CLIENT || kw_order_gate_is_closed(&sim.pipelines[client])) return;
         struct op *op = &sim.ops[client][sim.issued[client]];
         if (!op->has_waited) {
             int slot = sim_random(3) ? favorite_slot : (int)sim_random(SLOTS);
             *op = (struct op){.kind = random_kind(client), .client = client, .slot = slot};
+            if (reads_mostly && op->kind == SET) op->kind = GET;
             if (is_local(op) || is_broadcast(op)) op->slot = -1;
         }
         if (try_start(op)) continue;
@@ -216,10 +231,10 @@ static void free_request(struct kw_request *req) {
     kw_request_free(sim.worker, req);
 }
 
-/* Returns true if this was the last part, and the read does not start over. */
-static bool complete_read_part(struct op *op, const struct kw_request *part, uint64_t run) {
+/* Returns true if this was the last part, and the command does not start over. */
+static bool complete_part(struct op *op, const struct kw_request *part, enum op_status status, uint64_t run) {
     op->slot_runs[part->plan.slot] = run;
-    if (!run) op->status = FAILED;
+    if (!run && op->status != IN_DOUBT) op->status = status;
     if (--op->req->group->pending > 0) return false;
     if (!kw_order_split_read_try_restart(op->req)) return true;
     sim_trace(op, "starts over");
@@ -246,8 +261,8 @@ void clients_complete(struct kw_request *req, uint64_t run) {
     kw_request_set_state(req, KW_REQ_DONE); /* aborts on a second reply */
     if (run && (!op->first_run || run < op->first_run)) op->first_run = run;
     if (run > op->last_run) op->last_run = run;
-    if (op->kind == SPLIT_READ) {
-        if (!complete_read_part(op, req, run)) return;
+    if (is_split(op)) {
+        if (!complete_part(op, req, status, run)) return;
     } else if (req->parent) {
         free_request(req);
         if (status != SUCCEEDED) op->status = IN_DOUBT; /* other parts may run */

@@ -59,13 +59,9 @@ static int node_of(const struct kw_request *req) {
     return target ? (int)(target - sim.nodes) : sim.routes[req->plan.slot];
 }
 
-static bool is_down(int node) {
-    return sim_now_us() < sim.nodes[node].unreachable_until_us;
-}
-
 static struct link *route(const struct kw_request *req, struct link *prefer) {
     int node = node_of(req);
-    if (is_down(node)) return NULL;
+    if (nodes_is_down(node)) return NULL;
     if (req->plan.flags & KW_REQF_EXCLUSIVE) return open_link(node, KW_LINK_PRIVATE);
     enum kw_link_kind kind = req->plan.flags & KW_REQF_ADMIN ? KW_LINK_ADMIN : KW_LINK_SHARED;
     if (prefer && prefer->node == node && prefer->base.kind == kind) return prefer;
@@ -103,6 +99,7 @@ static void check_slot_order(const struct link *link, const struct kw_request *r
     for (const struct kw_request *at = req->pipeline->order.head; at; at = at->order.next) {
         if (at == req) is_earlier = false;
         if (at == req || at->plan.slot != req->plan.slot || at->plan.slot < 0) continue;
+        if (at->state == KW_REQ_ANSWERED || at->order.is_stale) continue; /* it has run, or will run again */
         bool is_inflight = kw_request_has_link(at);
         sim_check(is_inflight == is_earlier, clients_op_of(req), "a request was sent out of its slot's order");
         if (is_inflight)
@@ -131,6 +128,7 @@ static void add_member(struct link *link, struct packet *packet, struct kw_reque
     struct op *op = clients_op_of(req);
     sim_trace(op, "is sent to node %d with tag %d", link->node, packet->tag);
     check_slot_order(link, req);
+    sim_check(!kw_order_strict_is_part(req) || req->order.is_timed, op, "a part of an atomic command runs by itself");
     kw_request_clear_reply(sim.worker, req);
     req->reply_type = 0;
     req->attempt.link = (struct kw_link *)link;
@@ -142,6 +140,9 @@ static void add_member(struct link *link, struct packet *packet, struct kw_reque
     if (req->attempt.is_sealed) op->flags |= req->plan.flags & KW_REQF_SEALED;
     coverage.flags |= req->plan.flags;
     if (req->attempt.is_sealed) link->has_seals = true;
+    req->attempt.needs_no_seal = req->order.is_timed && !req->attempt.is_sealed;
+    req->attempt.is_sealed |= req->order.is_timed;
+    req->attempt.is_current = false;
     packet->members[packet->count++] = (struct member){.op = op, .req = req, .slot = req->plan.slot};
     packet->asking = req->attempt.asking;
     if (req->order.guard == KW_GUARD_WANTED) packet->needs_entire_slot = true;
@@ -313,7 +314,7 @@ static void time_out(struct kw_request *req, enum kw_order_outcome outcome) {
 }
 
 static bool shares_timeout(const struct kw_request *req, const struct link *link) {
-    const struct kw_order_outage_silence silence = {.is_unresponsive = is_down(node_of(req)),
+    const struct kw_order_outage_silence silence = {.is_unresponsive = nodes_is_down(node_of(req)),
                                                     .is_link_new = !link || !link->last_read_us};
     return kw_order_outage_follows_timeout(req) && kw_order_outage_shares_timeout(req, &silence, false);
 }
@@ -367,6 +368,8 @@ static void run_pass(struct kw_pipeline *pipeline) {
             result = send_parked(&step);
         } else if (step.action == KW_ORDER_START) {
             result = start_txn(step.req, &batch_last) ? KW_ORDER_SENT : KW_ORDER_HELD;
+        } else if (step.action == KW_ORDER_BATCH) {
+            result = batches_join(&step) ? KW_ORDER_SENT : KW_ORDER_HELD;
         } else {
             coverage.overtaken++;
             kw_order_loss_drop_reply(step.req);
@@ -423,6 +426,7 @@ static void await_ask(struct link *link, struct kw_request *req) {
     end_ask(link, true);
     kw_order_redirect_await_ask(req, &link->ask_waiter);
     link->ask_waiter.internal.context = req;
+    link->ask_waiter.attempt.is_current = sim_random(2);
 }
 
 static void on_redirected(struct link *link, const struct packet *packet, struct kw_request *req) {
@@ -453,6 +457,29 @@ static void on_redirected(struct link *link, const struct packet *packet, struct
     kw_order_redirect_resend(req, &redirect);
 }
 
+static uint64_t kept_run(const struct link *link, const struct kw_request *req) {
+    const struct op *op = clients_op_of(req);
+    if (op->kind == SPLIT_READ) return op->unconfirmed_slot_runs[req->plan.slot];
+    return is_broadcast(op) ? op->node_runs[link->node] : op->unconfirmed_run;
+}
+
+/* As kw_request_confirmation_finish() does. */
+static void finish(const struct link *link, struct kw_request *req) {
+    if (!req->order.is_timed) {
+        complete(req, kept_run(link, req));
+        return;
+    }
+    struct kw_pipeline *pipeline = req->pipeline;
+    kw_order_timed_read_note_reply(req);
+    coverage.repeated_reads += req->state == KW_REQ_PARKED;
+    while ((req = kw_order_timed_read_take_next(pipeline))) {
+        clients_op_of(req)->was_timed = true;
+        coverage.timed_reads++;
+        coverage.timed_parts += req->parent != NULL;
+        complete(req, kept_run(link, req));
+    }
+}
+
 static void take_result(const struct member *member) {
     struct kw_request *req = member->req;
     bool is_sealed = req->attempt.is_sealed;
@@ -471,9 +498,10 @@ static void take_result(const struct member *member) {
     req->attempt.seal_number = link_of(req)->read - 1;
     kw_request_reply_text(sim.worker, req, "+OK\r\n", strlen("+OK\r\n"));
     kw_request_set_state(req, KW_REQ_REPLICATING);
+    req->attempt.is_current = kw_order_timed_read_is_current(req, member->age_us, sim_now_us());
     if (!sim.lacks_leases || !(req->plan.flags & KW_REQF_CHECKED)) return;
     kw_order_queue_note_unchecked(req);
-    complete(req, member->run);
+    finish(link_of(req), req);
 }
 
 void driver_read_reply(struct link *link) {
@@ -504,21 +532,15 @@ void driver_read_reply(struct link *link) {
 
 /* ---- confirmation.c */
 
-static uint64_t kept_run(const struct link *link, const struct kw_request *req) {
-    const struct op *op = clients_op_of(req);
-    if (op->kind == SPLIT_READ) return op->unconfirmed_slot_runs[req->plan.slot];
-    return is_broadcast(op) ? op->node_runs[link->node] : op->unconfirmed_run;
-}
-
 void driver_confirm(struct link *link) {
     if (!link->has_seals && !find_unconfirmed(link, UINT_MAX)) return;
     link->confirmed += sim_random(link->read - link->confirmed + 1);
     unsigned before = link->confirmed == link->queued ? UINT_MAX : link->confirmed; /* a forced seal follows */
     if (link->confirmed == link->read) end_ask(link, true);
     for (struct kw_request *req; (req = find_unconfirmed(link, before));) {
-        coverage.confirmed[sim.strict][sim.durable]++;
+        coverage.confirmed[sim.strict][sim.durable] += !req->attempt.needs_no_seal;
         coverage.kept_reads += req->order.has_reply && kw_request_is_read(req);
-        complete(req, kept_run(link, req));
+        finish(link, req);
     }
     if (link->is_private && link->confirmed == link->queued) driver_lose_link(link);
 }
@@ -590,7 +612,7 @@ static void check_link(struct link *link, uint64_t timeout_us) {
 
 /* Any shard may have no replica, or too few. */
 static bool is_hopeless(const struct kw_request *req) {
-    if (!is_down(node_of(req)) || sim_random(4) > 0) return false;
+    if (!nodes_is_down(node_of(req)) || sim_random(4) > 0) return false;
     const struct kw_order_outage outage = {.lacks_replicas = req->plan.flags & KW_REQF_DURABLE, .has_no_witness = true};
     return kw_order_outage_is_hopeless(req, &outage);
 }
@@ -599,6 +621,7 @@ void driver_check_deadlines(void) {
     const struct kw_order_tables *tables = &sim.worker->order;
     uint64_t timeout_us = kw_request_timeout_us(sim.worker);
     for (unsigned i = 0; i < sim.link_count; i++) check_link(sim.links[i], timeout_us);
+    batches_expire(timeout_us);
     for (uint32_t at = tables->waiting_count; at > 0; at--) {
         for (struct kw_request *req = tables->waiting[at - 1]->order.head, *next; req; req = next) {
             next = req->order.next;

@@ -1,4 +1,6 @@
 /* Checks the invariants of proxy/order/order.h on the history of a run. */
+#include <sys/param.h>
+
 #include "tests/unit/proxy/order_sim/sim.h"
 
 static bool is_read(const struct op *op) {
@@ -29,7 +31,8 @@ static bool takes_turns(const struct op *first, const struct op *second) {
 }
 
 static bool must_precede(const struct op *first, const struct op *second) {
-    if (first->flags & KW_REQF_STRICT || takes_turns(first, second)) return true;
+    if (first->flags & second->flags & KW_REQF_STRICT) return !first->was_timed && !second->was_timed;
+    if (takes_turns(first, second)) return true;
     if (is_local(first) || is_local(second)) return false;
     bool pushes = second->kind == PUSH || second->kind == LMOVE || second->kind == PUSHING_MULTI;
     if (pushes && stores(first) && first->slot != second->slot) return true;
@@ -55,6 +58,39 @@ static bool has_run_before(const struct op *first, const struct op *second) {
     return true;
 }
 
+/* A place in the history is the number of the run that precedes it. */
+struct places {
+    uint64_t first, last;
+};
+
+/* Returns the places at which the command could have given its reply. */
+static struct places find_places(const struct op *op) {
+    if (!op->was_timed) return (struct places){op->last_run, op->first_run};
+    struct places places = {op->arrival_effect, UINT64_MAX};
+    for (const struct write *write = sim.writes; write < sim.writes + sim.write_count; write++) {
+        for (int slot = 0; slot < SLOTS; slot++) {
+            if (!(write->keys & op->keys & keys_of_slot(slot))) continue;
+            if (write->run < (is_split(op) ? op->slot_runs[slot] : op->last_run))
+                places.first = MAX(places.first, write->run);
+            else
+                places.last = MIN(places.last, write->run - 1);
+        }
+    }
+    return places;
+}
+
+/* Timed reads can run in any order, if their replies are those of the right one. */
+static void check_strict_replies(const struct op *ops) {
+    uint64_t place = 0;
+    for (const struct op *op = ops; op < ops + OPS_PER_CLIENT; op++) {
+        if (op->status != SUCCEEDED || !(op->flags & KW_REQF_STRICT)) continue;
+        struct places places = find_places(op);
+        sim_check(place <= places.last, op, "a reply is older than an earlier one");
+        if (!is_broadcast(op)) sim_check(places.first <= places.last, op, "a read is not atomic");
+        place = MAX(place, places.first);
+    }
+}
+
 static void check_client(int client) {
     const struct op *ops = sim.ops[client];
     for (const struct op *op = ops; op < ops + OPS_PER_CLIENT; op++) {
@@ -66,6 +102,7 @@ static void check_client(int client) {
             sim_check(has_run_before(earlier, op), op, "a request has overtaken an earlier one");
         }
     }
+    check_strict_replies(ops);
     const struct kw_order_queue *queue = &sim.pipelines[client].order;
     sim_check(!queue->head && queue->parked + queue->multikey + queue->writes + queue->waiting_index == 0, NULL,
               "an empty queue has counts");

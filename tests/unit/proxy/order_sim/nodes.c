@@ -1,4 +1,6 @@
 /* A node passes each packet through the module's filter, and then through the server's checks of the slot. */
+#include <sys/param.h>
+
 #include "tests/unit/proxy/order_sim/sim.h"
 
 enum { ALL_KEYS = (1U << SLOTS * KEYS_PER_SLOT) - 1, BRIEF_US = 4000 };
@@ -10,6 +12,24 @@ static unsigned locked_keys(int node) {
         if (is_here && sim_now_us() < sim.locked_until_us[key]) keys |= 1U << key;
     }
     return keys;
+}
+
+bool nodes_is_down(int node) {
+    return sim_now_us() < sim.nodes[node].unreachable_until_us;
+}
+
+static void note_change(unsigned keys) {
+    for (int key = 0; key < SLOTS * KEYS_PER_SLOT; key++) {
+        if (keys & 1U << key) sim.changed_us[key] = sim_now_us();
+    }
+}
+
+static uint64_t age_us_of(unsigned keys) {
+    uint64_t age_us = UINT64_MAX;
+    for (int key = 0; key < SLOTS * KEYS_PER_SLOT; key++) {
+        if (keys & 1U << key) age_us = MIN(age_us, sim_now_us() - sim.changed_us[key]);
+    }
+    return age_us;
 }
 
 static void count_rejection(int node, int slot) {
@@ -63,7 +83,13 @@ uint64_t nodes_apply(struct op *op, int node) {
     sim_trace(op, "runs on node %d", node);
     op->runs[node]++;
     op->ran_us = sim_now_us();
-    return ++sim.effects;
+    sim.effects++;
+    if (op->flags & KW_REQF_READONLY) return sim.effects;
+    unsigned keys = op->kind == FLUSH || op->kind == FLUSH_IN_STEPS ? ALL_KEYS : op->keys;
+    KW_ASSERT(sim.write_count < MAX_WRITES);
+    sim.writes[sim.write_count++] = (struct write){sim.effects, keys};
+    note_change(keys);
+    return sim.effects;
 }
 
 void nodes_run_packet(struct link *link) {
@@ -91,8 +117,10 @@ void nodes_run_packet(struct link *link) {
     if (packet->result != RAN) return;
     if (packet->needs_entire_slot)
         sim_check(sim.slots[slot].target == NO_NODE, packet->members[0].op, "a script has run in a migrating slot");
-    for (unsigned i = 0; i < packet->count; i++)
-        packet->members[i].run = nodes_apply(packet->members[i].op, link->node);
+    for (struct member *member = packet->members; member < packet->members + packet->count; member++) {
+        member->run = nodes_apply(member->op, link->node);
+        if (slot >= 0) member->age_us = age_us_of(keys_of(member));
+    }
 }
 
 /* ---- Marks */
@@ -149,6 +177,7 @@ static void assign_slot(int slot, int owner, int target) {
     sim_trace(NULL, "slot %d: owner %d, target %d", slot, owner, target);
     count_rejection(sim.slots[slot].owner, slot);
     count_rejection(target == NO_NODE ? owner : target, slot);
+    note_change(keys_of_slot(slot));
     sim.slots[slot] = (struct slot){.owner = owner, .target = target};
 }
 

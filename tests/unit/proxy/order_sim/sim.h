@@ -3,6 +3,7 @@
  *
  *   clients.c   generates commands, and takes their replies
  *   driver.c    takes the place of proxy/request/: it reports events, and carries out the answers
+ *   batches.c   takes the place of proxy/batch/
  *   nodes.c     the servers with their modules, and the faults
  *   history.c   checks the replies against what the nodes have run
  */
@@ -16,6 +17,7 @@
 enum { NODES = 3, SLOTS = 3, KEYS_PER_SLOT = 3, CLIENTS = 3, OPS_PER_CLIENT = 40 };
 enum { DURABLE_SLOT = 1 }; /* has the keys of a family with `durable` */
 enum { SHARED_LINKS = 2, MAX_LINKS = 512, MAX_PACKETS = 256, NO_NODE = -1 };
+enum { MAX_BATCHES = 32, MAX_WRITES = 4 * CLIENTS * OPS_PER_CLIENT };
 
 /* A set of keys has one bit for each, slot by slot. */
 static inline unsigned keys_of_slot(int slot) {
@@ -30,6 +32,7 @@ enum op_kind {
     MGET,
     SPLIT_READ,
     MSET,
+    SPLIT_WRITE,
     LMOVE,
     MULTI,
     PUSHING_MULTI,
@@ -60,6 +63,8 @@ struct op {
     bool has_waited;                       /* at the gate */
     bool awaits_step;                      /* it has started, but nothing of it is active yet */
     bool has_vanished;                     /* it is not durable, and a crash has lost it after its reply */
+    bool was_timed;                        /* its reply is that of a timed read */
+    uint64_t arrival_effect;               /* sim.effects when it started */
     struct kw_request *req;                /* until its reply; a flush or a split read sends its parts instead */
     uint64_t slot_runs[SLOTS];             /* of a split read: the run that each part's reply is from */
     unsigned pending_parts;                /* of a broadcast */
@@ -82,6 +87,10 @@ static inline bool is_local(const struct op *op) {
     return op->kind >= LOCAL_IMMEDIATE;
 }
 
+static inline bool is_split(const struct op *op) {
+    return op->kind == SPLIT_READ || op->kind == SPLIT_WRITE;
+}
+
 static inline bool is_broadcast(const struct op *op) {
     return op->kind >= FLUSH && !is_local(op);
 }
@@ -95,6 +104,7 @@ struct packet {
         struct kw_request *req; /* NULL once it has timed out */
         int slot;               /* differs from that of `op` for a part of a split read */
         uint64_t run;           /* sim.effects when it ran */
+        uint64_t age_us;        /* of its keys at that time */
     } members[OPS_PER_CLIENT];
     unsigned count;
     enum tag tag;
@@ -132,6 +142,20 @@ struct link {
     struct packet packets[MAX_PACKETS];
 };
 
+enum batch_state { UNUSED, FORMING, STARTED, COMMITTED };
+
+/* A queued batch. */
+struct batch {
+    enum batch_state state;
+    struct member members[2 * CLIENTS * OPS_PER_CLIENT];
+    unsigned count;
+};
+
+struct write {
+    uint64_t run;
+    unsigned keys;
+};
+
 struct node {
     uint64_t rejections, last_rejection[SLOTS];
     uint64_t unavailable_until_us, unreachable_until_us, stalled_until_us;
@@ -143,7 +167,7 @@ struct slot {
 };
 
 /* Where `consistency strict` and `durable` are set. A user's rule applies to some of the clients. */
-enum strictness { STRICT_NONE, STRICT_PROXY, STRICT_USER, STRICTNESSES };
+enum strictness { STRICT_NONE, STRICT_PROXY, STRICT_USER, STRICT_DEFAULT, STRICTNESSES };
 enum durability {
     DURABLE_NONE,
     DURABLE_AUTO,
@@ -180,12 +204,16 @@ struct sim {
     struct link *shared[NODES][KW_LINK_SHARED_KINDS][SHARED_LINKS];
     struct link *links[MAX_LINKS];
     unsigned link_count, batches;
+    struct batch *queued; /* MAX_BATCHES of them */
 
     /* The cluster. */
     struct node nodes[NODES];
     struct slot slots[SLOTS];
     uint64_t locked_until_us[SLOTS * KEYS_PER_SLOT];
+    uint64_t changed_us[SLOTS * KEYS_PER_SLOT];
     uint64_t effects; /* counts the runs of commands */
+    struct write writes[MAX_WRITES];
+    unsigned write_count;
 };
 
 /* What has occurred in all seeds so far. */
@@ -194,6 +222,7 @@ struct coverage {
     unsigned long chains, multis, overtaken, in_doubt, expired, restarts, strict_bundles;
     unsigned long decisions[KW_LOSS_TOO_LATE + 1], undone_writes, kept_reads;
     unsigned long gate_waits, returned, renewals, hopeless, shared_timeouts;
+    unsigned long timed_reads, timed_parts, repeated_reads, batches_aborted, batches_overlapped;
     unsigned long seeds[STRICTNESSES][DURABILITIES], confirmed[STRICTNESSES][DURABILITIES];
     uint32_t flags; /* of all plans */
 };
@@ -236,8 +265,16 @@ void driver_refresh_topology(void);
 /* Finishes a cross-slot transaction or other work that a request is delegated to, if the client has any. */
 void driver_finish_delegated(int client);
 
+/* ---- batches.c */
+
+/* Carries out KW_ORDER_BATCH. */
+bool batches_join(const struct kw_order_step *step);
+void batches_advance(void);
+void batches_expire(uint64_t timeout_us);
+
 /* ---- nodes.c */
 
+bool nodes_is_down(int node);
 void nodes_run_packet(struct link *link);
 /* Records one run of the command, and returns its number. */
 uint64_t nodes_apply(struct op *op, int node);
