@@ -159,10 +159,15 @@ static int create_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithLongLong(context, is_new);
 }
 
-/* KW.QUEUED slot. Returns 1 if a part of a queued batch has a key or its record there. */
+/*
+ * KW.QUEUED slot. Returns 1 if a part of a queued batch has a key or its record there. It is exempt from ACL rules,
+ * because a migration takes an error for the reply of an older module.
+ */
 static int queued_command(rm_context *context, rm_string **argv, int argc) {
     int slot;
     if (argc != 2) return rm.WrongArity(context);
+    if (!kw_context_is_in_script()) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
+    if (!kw_script_access_admit(context, KW_TEXT(""))) return RM_OK;
     if (!parse_slot(argv[1], &slot)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
     return rm.ReplyWithLongLong(context, kw_part_index_has_slot(slot));
 }
@@ -274,7 +279,7 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.seal", kw_seals_command, "fast no-slowlog no-monitor"},
         {"kw.sealed", kw_seals_command, "fast no-slowlog no-monitor"},
         {"kw.slots", slots_command, ""},
-        {"kw.queued", queued_command, "fast"},
+        {"kw.queued", queued_command, "fast no-auth"},
         {"kw.prepare", kw_part_server_prepare_command, "write deny-script no-monitor"},
         {"kw.prepare_ro", kw_part_server_prepare_command, "deny-script no-monitor"},
         /* Without "write", it also finishes a committed part on a node that rejects writes. */

@@ -3,6 +3,7 @@
  *
  * - A server serves its blocked clients between two pipelined commands, but never inside a command or a timer. A stage
  *   therefore ends after an entry that may have woken one. Its progress is replicated together with its effects.
+ * - The server's time stands still during a timer, so an entry with KW_ENTRY_NEW_TIME starts a stage too.
  * - A busy script shields only its direct caller from the event loop. If it ran inside APPLY, and the proxy closed that
  *   connection or sent more on it, the server would crash.
  *
@@ -109,7 +110,7 @@ static bool run_stage(struct kw_part_node *node, struct kw_queued_part *part) {
 
     node->running = part;
     while (read_command(&entries, &entry)) {
-        bool needs_new_time = entry.flags & KW_PART_NEW_TIME && part->is_locked && part->state.progress > first;
+        bool needs_new_time = entry.flags & KW_ENTRY_NEW_TIME && part->is_locked && part->state.progress > first;
         if (node->is_outdated || ((has_woken || needs_new_time) && !(entry.flags & KW_ENTRY_JOINED))) {
             is_complete = false;
             break;

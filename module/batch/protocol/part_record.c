@@ -118,7 +118,8 @@ static bool is_script(struct kw_text name) {
 bool kw_part_record_read_entry(struct kw_text *entries, struct kw_part_entry *entry) {
     if (entries->len == 0) return false;
     entry->flags = (uint8_t)entries->data[0];
-    if (entry->flags & ~(unsigned)(KW_ENTRY_RESP3 | KW_ENTRY_JOINED | KW_ENTRY_SOURCE | KW_PART_NEW_TIME)) return false;
+    if (entry->flags & ~(unsigned)(KW_ENTRY_RESP3 | KW_ENTRY_JOINED | KW_ENTRY_SOURCE | KW_ENTRY_NEW_TIME))
+        return false;
 
     struct kw_text rest = kw_text_from(*entries, 1), argument;
     uint64_t count;

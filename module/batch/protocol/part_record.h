@@ -64,8 +64,6 @@ bool kw_part_record_parse_step(struct kw_text text, struct kw_part_step *step);
 
 /* ---- Entries */
 
-enum { KW_PART_NEW_TIME = 1 << 3 }; /* a flag of an entry that starts a stage */
-
 struct kw_part_entry {
     unsigned flags; /* enum kw_batch_entry_flag */
     struct kw_text name;

@@ -458,7 +458,8 @@ class Migration(unittest.TestCase):
         self.assertEqual(client(*Part(("GET", home), ("GET", cluster.key(1))).prepare), refusal("m", 1))
         self.assertEqual(client(*part.prepare), b"T")
         self.assertTrue(is_locked(client("CLUSTER", "SETSLOT", slot_of(other), "MIGRATING", target.id)))
-        self.assertEqual([client("KW.QUEUED", slot_of(other)), client(*part.step(APPLY))[:1], client("KW.QUEUED", slot_of(other))], [1, b"A", 0])
+        is_queued = ("EVAL", "return redis.call('KW.QUEUED', ARGV[1])", 0, slot_of(other))
+        self.assertEqual([client(*is_queued), client(*part.step(APPLY))[:1], client(*is_queued)], [1, b"A", 0])
 
         move = cluster.move(slot_of(home), target)
         move.begin()

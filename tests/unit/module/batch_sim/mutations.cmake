@@ -1,0 +1,50 @@
+# The code that the batch simulator runs. It is a library, so that a mutated copy of one file takes that file's place.
+file(GLOB simulated_parts_sources CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/module/batch/protocol/*.c)
+add_library(simulated_parts STATIC ${simulated_parts_sources} ${module_lib_sources}
+  ${PROJECT_SOURCE_DIR}/module/batch/node/key_ages.c)
+target_link_libraries(simulated_parts PUBLIC kw_cluster)
+target_link_libraries(test_batch_sim PRIVATE simulated_parts)
+
+get_target_property(batch_sim_sources test_batch_sim SOURCES)
+add_library(batch_sim_objects OBJECT ${batch_sim_sources})
+target_link_libraries(batch_sim_objects PRIVATE simulated_parts PkgConfig::CMOCKA)
+
+# Builds the simulator with one bug in a copy of a source file, and adds a test that requires a violation.
+function(kw_batch_mutation name file correct wrong)
+  set(source ${PROJECT_SOURCE_DIR}/${file})
+  set(copy ${CMAKE_CURRENT_BINARY_DIR}/batch_mutations/${name}.c)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${source})
+  file(READ ${source} text)
+  # If the code has changed, the copy has no bug, and the test fails.
+  string(REPLACE "${correct}" "${wrong}" text "${text}")
+  file(WRITE ${copy}.new "${text}")
+  configure_file(${copy}.new ${copy} COPYONLY)
+  add_executable(batch_sim_${name} ${copy} $<TARGET_OBJECTS:batch_sim_objects>)
+  target_link_libraries(batch_sim_${name} PRIVATE simulated_parts PkgConfig::CMOCKA)
+  add_test(NAME unit.batch_sim.${name} COMMAND batch_sim_${name})
+  set_tests_properties(unit.batch_sim.${name} PROPERTIES LABELS unit PASS_REGULAR_EXPRESSION "has a violation")
+endfunction()
+
+set(protocol module/batch/protocol)
+kw_batch_mutation(older_part_takes_turn ${protocol}/part_prepare.c "= holders.youngest;" "= a->youngest_holder;")
+kw_batch_mutation(late_prepare_is_stored ${protocol}/part_prepare.c ">= KW_BATCH_LATE_MS" ">= UINT32_MAX")
+kw_batch_mutation(abort_leaves_no_tombstone ${protocol}/part_steps.c "decides && writes && !part" "decides && false")
+kw_batch_mutation(taken_part_is_aborted ${protocol}/part_steps.c "if (is_taken(part))" "if (false)")
+kw_batch_mutation(takeover_is_not_stored ${protocol}/part_steps.c "kw_part_store_save(node, part);" "")
+kw_batch_mutation(waiting_part_is_taken ${protocol}/part_steps.c "has_turn || is_taken(part)" "true")
+kw_batch_mutation(successor_serves_at_once ${protocol}/part_store.c "is_rebuilding = node->is_primary" "is_rebuilding = false")
+kw_batch_mutation(tombstone_ignores_skew ${protocol}/part_store.c "name.id) >= KW_BATCH_TOMBSTONE_MS" "name.id) != UINT64_MAX")
+kw_batch_mutation(stage_runs_again ${protocol}/part_execution.c "if (part->state.progress > 0) save_progress(node, part);"
+                  "if (!part->is_stored) kw_part_store_save(node, part);")
+kw_batch_mutation(write_is_clean ${protocol}/part_execution.c "node->server->touch(lock->scope);" "")
+kw_batch_mutation(started_prepare_is_refused ${protocol}/part_reply.c "status : KW_BATCH_QUEUED" "status : KW_BATCH_UNAVAILABLE")
+kw_batch_mutation(read_passes_writer ${protocol}/part_queue.c "writes || has_writer" "writes || (has_writer && !oldest->is_granted)")
+kw_batch_mutation(write_keeps_age module/batch/node/key_ages.c "if (is_key) age" "if (false) age")
+
+set(coordinator cluster/batch/coordinator.c)
+kw_batch_mutation(recovery_deletes_markers ${coordinator} "? KW_BATCH_EXPIRE :" "? KW_BATCH_FORGET :")
+kw_batch_mutation(timeout_aborts ${coordinator} "enter(coordinator, KW_PHASE_ABORTING, KW_BATCH_ABORT)" "decide_abort(coordinator)")
+kw_batch_mutation(turn_is_unconfirmed ${coordinator} "return status == KW_BATCH_TURN ||" "return")
+kw_batch_mutation(abort_is_unconfirmed ${coordinator} "|| status == KW_BATCH_ABORTED ||" "||")
+kw_batch_mutation(takeover_is_unconfirmed ${coordinator} "status == KW_BATCH_TAKEN || status == KW_BATCH_AGAIN" "status == KW_BATCH_AGAIN")
+kw_batch_mutation(late_abort_is_trusted ${coordinator} "KW_BATCH_DECISION_MS * 1000ULL" "KW_BATCH_DECISION_MS * 9000ULL")
