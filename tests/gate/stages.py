@@ -38,7 +38,7 @@ PRODUCT = without("tests/", "tools/", "bench/", "docs/", "*.md", ".*", "dev", "p
 MODULE_FEATURES = ["module/families/", "module/health/", "module/keyspace/", "module/marks/", "module/migration/", "module/proxies/",
                    "module/streams/"]  # fmt: skip
 MODULE_CORE = [":(glob)module/*", *MODULE_FEATURES, "module/filter/", "module/lib/", "module/server/"]
-TRANSACTIONS = ["cluster/txn/", "module/txn/", "proxy/txn/"]
+TRANSACTIONS = ["cluster/batch/", "module/batch/", "proxy/batch/", "cluster/txn/", "module/txn/", "proxy/txn/"]
 SCRIPTS = ["lua/", "proxy/scripting/"]
 FAILOVER = ["cluster/failover/", "cluster/nodes/", "meta/failover/", "meta/leader/", "meta/maintenance/", "meta/topology/", "module/lease/"]
 SLOT_MOVES = ["cluster/migration/", "meta/migration/", "module/mover/", "module/parts/"]
