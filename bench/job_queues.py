@@ -1,5 +1,5 @@
 """
-Measure unmodified Sidekiq and Celery, which get no learned family, next to a plain server and to automatic slot moves.
+Measure unmodified Sidekiq and Celery with their learned families, next to a plain server and to automatic slot moves.
 
 Commit 4bde696a is the last one that moved slots that were used together to one shard. All systems run at the same time and
 take turns in each round, so that a noisy host affects them alike. Each round adds a backlog with one producer, and then
@@ -24,6 +24,7 @@ import measure
 import preflight
 import transaction_costs
 from delay_relay import DelayRelay
+from meta_harness import pairs
 from queue_programs import LIBRARIES, Library, QueueWorker
 from transactions import number, print_table
 
@@ -106,6 +107,18 @@ def wait_for_slot_moves(library: Library, system: System) -> None:
                 latest, changed = system.slot_map(), time.monotonic()
 
 
+def wait_for_family(library: Library, system: System) -> None:
+    """Adds and runs jobs until Keyway has learned the library's family."""
+
+    def is_learned() -> bool:
+        library.enqueue(system.port, WARM_UP_JOBS)
+        return library.family in [pairs(family)["name"] for family in system.client.ok("KEYWAY", "FAMILY", "LIST")]
+
+    system.client.ok("KEYWAY", "CONFIG", "SET", "family-learning", "auto")
+    with QueueWorker(library, system.port):
+        harness.wait_until(is_learned, TIMEOUT_S, "the family of %s to be learned" % library.title)
+
+
 def one_round(library: Library, system: System, jobs: int) -> dict[str, Rate]:
     return {"Add": add_jobs(library, system, jobs), "Run": run_jobs(library, system, jobs)}
 
@@ -119,6 +132,7 @@ def compare(name: str, round_trip_s: float, options: argparse.Namespace) -> list
             MOVED: System(stack, options.baseline_dir, round_trip_s, moves_slots=True),
             PLAIN: System(stack, None, round_trip_s),
         }
+        wait_for_family(library, systems[KEYWAY])
         wait_for_slot_moves(library, systems[MOVED])
         rounds = [{title: one_round(library, system, jobs) for title, system in systems.items()} for _ in range(options.rounds)]
 

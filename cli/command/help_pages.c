@@ -451,9 +451,12 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .usage = "LIBRARY PREFIX [--max-pause SECONDS] [options]",
      .description =
          "Creates the family that Keyway would learn by itself, for a queue that needs a longer pause or that "
-         "'family-learning' excludes. LIBRARY is agenda, arq, bullmq (also for Bull), docket, dramatiq, groupmq, kue, "
-         "laravel, rq, saq or sidekiq-unique-jobs. PREFIX starts the names of the queue's keys and has no final colon, "
-         "as in bull:mail, queues:default, rq or uniquejobs. Commands on the queue's keys wait for the last changes. "
+         "'family-learning' excludes. LIBRARY is agenda, arq, bullmq (also for Bull), celery, docket, dramatiq, "
+         "groupmq, kue, "
+         "laravel, rq, saq, sidekiq or sidekiq-unique-jobs. PREFIX starts the names of the queue's keys and has no "
+         "final colon, "
+         "as in bull:mail, queues:default or rq. It is queue for sidekiq, and unacked for celery. Commands on the "
+         "queue's keys wait for the last changes. "
          "No key is lost, and no name changes for clients.",
      .examples = "# Accept a pause of up to 10 seconds for a BullMQ queue\n"
                  "keyway-cli families learn bullmq bull:mail --max-pause 10"},

@@ -23,6 +23,9 @@ struct library {
     const char *companions; /* of the anchor, in the same operation */
     size_t companions_min;
     const char *prefix_word; /* that every prefix contains, or NULL */
+
+    const char *signature; /* a name that the evidence must include, if the prefix is an ordinary word; or NULL */
+    bool lacks_colon;      /* after its prefix */
 };
 
 /* clang-format off */
@@ -83,6 +86,12 @@ static const struct library libraries[] = {
      .shapes = ":job:#nextRunAt;:job:,:jobs:all,:jobs:by_name:*,:jobs:by_next_run_at,:jobs:single:*",
      .evidence = ":jobs:by_name:*,:jobs:by_next_run_at",
      .anchor = ":jobs:by_next_run_at", .companions_min = 1, .companions = ":jobs:by_name:*"},
+
+    /* A worker blocks on all of its queues. */
+    {.name = "sidekiq", .default_prefix = "queue", .shapes = ":*", .signature = ":default"},
+
+    /* A worker records each task in these two keys. The application chooses the entire names of its queues. */
+    {.name = "celery", .default_prefix = "unacked", .shapes = "=,_index", .signature = "_index", .lacks_colon = true},
 };
 
 const struct kw_queue_marker kw_queue_markers[] = {
@@ -193,6 +202,8 @@ static bool recognize(const struct library *library, const struct kw_arg *names,
             return set_queue(queue, library, prefix);
     }
     struct kw_arg prefix = first_segments(names[0], library->default_prefix);
+    if (library->lacks_colon) prefix = kw_arg_of(library->default_prefix);
+    if (library->signature && count_names(names, count, prefix, library->signature) == 0) return false;
     const char *evidence = library->evidence ? library->evidence : library->shapes;
     return has_shape(library->default_prefix, prefix) && count_names(names, count, prefix, evidence) >= 2 &&
            set_queue(queue, library, prefix);
@@ -229,8 +240,12 @@ bool kw_queue_prefix_is_fixed(const struct kw_queue *queue) {
 }
 
 void kw_queue_pattern(const struct kw_queue *queue, char out[KW_QUEUE_PATTERN_SIZE]) {
-    snprintf(out, KW_QUEUE_PATTERN_SIZE, kw_queue_is_group(queue->prefix) ? "%.*s{*}:*" : "{%.*s}:*",
-             (int)strcspn(queue->prefix, "*"), queue->prefix);
+    int len = (int)strcspn(queue->prefix, "*");
+    if (kw_queue_is_group(queue->prefix))
+        snprintf(out, KW_QUEUE_PATTERN_SIZE, "%.*s{*}:*", len, queue->prefix);
+    else
+        snprintf(out, KW_QUEUE_PATTERN_SIZE, "{%.*s}%s*", len, queue->prefix,
+                 libraries[queue->library].lacks_colon ? "" : ":");
 }
 
 void kw_queue_shapes(const struct kw_queue *queue, char out[KW_QUEUE_SHAPES_SIZE]) {

@@ -49,8 +49,8 @@ LIBRARIES = {
     "docket": Library("Docket", "docket_jobs.py", ("docket",), "docket", "docket-0.17"),
     "sidekiq-unique-jobs": Library("sidekiq-unique-jobs (imitated)", "imitated_jobs.py", ("sidekiq-unique-jobs",), "uniquejobs"),
     "laravel": Library("Laravel", "laravel_jobs.php", (), "queues:default"),
-    "sidekiq": Library("Sidekiq", "sidekiq_jobs.rb"),
-    "celery": Library("Celery", "celery_jobs.py"),
+    "sidekiq": Library("Sidekiq", "sidekiq_jobs.rb", (), "queue"),
+    "celery": Library("Celery", "celery_jobs.py", (), "unacked"),
     "resque": Library("Resque (imitated)", "imitated_jobs.py", ("resque",)),
 }
 

@@ -59,6 +59,14 @@ class Libraries(LearningTest):
     def test_rq(self):
         self.run_until_learned(LIBRARIES["rq"])
 
+    def test_sidekiq(self):
+        if not subprocess.check_output(["ruby", "-rsidekiq/version", "-e", "print Sidekiq::VERSION"]).startswith(b"6."):
+            self.skipTest("needs Sidekiq 6")
+        self.run_until_learned(LIBRARIES["sidekiq"])
+
+    def test_celery(self):
+        self.run_until_learned(LIBRARIES["celery"])
+
     def test_arq(self):
         self.check("arq")
 

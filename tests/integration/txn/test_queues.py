@@ -73,8 +73,11 @@ class Queues(harness.ProxyTest):
     def test_rq(self):
         self.check_advised_families("rq", sys.executable, "-B", "rq_database.py")
 
+    def test_celery(self):
+        rows = self.run_and_get_advice(sys.executable, "-B", "celery_database.py")
+        self.assertIn("families learn celery 'unacked'", rows["unacked:*"]["fix"])
+
     def test_keys_without_common_prefix(self):
-        for program, key in (("celery_database.py", "unacked"), ("sidekiq_database.py", "processes")):
-            rows = self.run_and_get_advice(sys.executable, "-B", program)
-            (row,) = (row for keys, row in rows.items() if key in keys.split())
-            self.assertIn("numbered database", row["reason"])
+        rows = self.run_and_get_advice(sys.executable, "-B", "sidekiq_database.py")
+        (row,) = (row for keys, row in rows.items() if "processes" in keys.split())
+        self.assertIn("numbered database", row["reason"])

@@ -143,9 +143,9 @@ static void laravel_beside_bullmq(void) {
     bullmq();
 }
 
-static void celery(void) {
-    use("unacked_index unacked");
-    use("unacked unacked_index");
+static void broker(void) {
+    use("pending_index pending");
+    use("pending pending_index");
 }
 
 static void score(const char *boards) {
@@ -226,6 +226,17 @@ static void queue_beside_a_bank(void) {
 
 /* ---- Tests */
 
+/* The metadata service asserts that it can parse the line of a learned family. */
+static void assert_family_is_valid(const struct kw_queue *queue) {
+    char pattern[KW_QUEUE_PATTERN_SIZE], shapes[KW_QUEUE_SHAPES_SIZE], line[1024], why[160];
+    kw_queue_pattern(queue, pattern);
+    kw_queue_shapes(queue, shapes);
+    snprintf(line, sizeof(line), "name '%s' shapes %s hash-tag ABCD", pattern, shapes);
+    struct kw_families *parsed = kw_families_new(line, why, sizeof(why));
+    if (!parsed) fail_msg("%s", why);
+    kw_families_free(parsed);
+}
+
 static void test_libraries_are_recognized_by_their_names(void **state KW_UNUSED) {
     static const char *const cases[][3] = {
         {"bull:mail:7:lock bull:mail:stalled", "bullmq", "bull:mail"},
@@ -263,6 +274,11 @@ static void test_libraries_are_recognized_by_their_names(void **state KW_UNUSED)
         {"app-database-queues:a:b app-database-queues:a:b:notify", "laravel", "app-database-queues:a:b"},
         {"queues:{default} queues:{default}:notify"},
         {"queues:high queues:low"},
+        {"queue:mail queue:default", "sidekiq", "queue"},
+        {"queue:high queue:low"},
+        {"resque:queue:default resque:queue:mail"},
+        {"unacked_index unacked", "celery", "unacked"},
+        {"unacked unacked:7"},
         {"user:7 user:7:notify user:7:reserved"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
@@ -274,6 +290,7 @@ static void test_libraries_are_recognized_by_their_names(void **state KW_UNUSED)
         assert_true(kw_queue_is_valid(&sample.queue));
         assert_string_equal(kw_queue_library(&sample.queue), cases[i][1]);
         assert_string_equal(sample.queue.prefix, cases[i][2]);
+        assert_family_is_valid(&sample.queue);
     }
 }
 
@@ -372,7 +389,7 @@ static void test_each_prefix_gets_one_stable_answer(void **state) {
         {leaderboard, "board history:* user:*", KW_VERDICT_FAN_IN, ""},
         {fixed_keys, "tasks:default*", KW_VERDICT_FEW_KEYS, ""},
         {unknown_queue, "work:*", KW_VERDICT_SHARED_KEYS, "keyway-cli families set work '{work}:*'"},
-        {celery, "unacked unacked_index", KW_VERDICT_FEW_KEYS, ""},
+        {broker, "pending pending_index", KW_VERDICT_FEW_KEYS, ""},
         {rq, "rq:*", KW_VERDICT_MOVE, ""},
     };
     for (size_t i = 0; i < 2 * KW_ARRAY_LEN(cases); i++) {
@@ -415,15 +432,15 @@ static void hundred_boards(void) {
     score(name);
 }
 
-static void leaderboard_beside_celery(void) {
-    celery();
+static void leaderboard_beside_a_broker(void) {
+    broker();
     use("celery celery\x06\x16%d low", 3);
     for (int i = 0; i < 3; i++) leaderboard();
 }
 
 static void test_applications_without_a_prefix_get_their_own_advice(void **state KW_UNUSED) {
     population = 1000;
-    run(leaderboard_beside_celery, 5, 12);
+    run(leaderboard_beside_a_broker, 5, 12);
     const struct kw_prefix_row *row = assert_first_row("board history:* user:*", KW_VERDICT_FAN_IN);
     assert_non_null(strstr(row->reason, "such as board,"));
     assert_non_null(strstr(row->reason, "docs/develop/leaderboards.md."));
@@ -447,7 +464,7 @@ static void test_advice_is_a_remedy_that_can_work(void **state) {
         {board, "game {chess}:*", "chess:*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_HAS_ARGUMENTS},
         {board, "game {chess}:*", "chess:*", "", KW_VERDICT_COLOCATED, KW_SAMPLE_SPANS_SHARDS},
         {board, "game chess:{*}", "chess:*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_SPANS_SHARDS},
-        {celery, "", "unacked unacked_index", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_SPANS_SHARDS},
+        {broker, "", "pending pending_index", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_SPANS_SHARDS},
         {unrelated_keys, "", "a* b*", "", KW_VERDICT_NO_PREFIX, KW_SAMPLE_SPANS_SHARDS},
         {random_words, "", "*", "", KW_VERDICT_NO_PREFIX, KW_SAMPLE_SPANS_SHARDS},
         {hundred_boards, "", "boards:* history:* user:*", "", KW_VERDICT_FAN_IN, KW_SAMPLE_SPANS_SHARDS},
@@ -476,10 +493,10 @@ static void test_advice_ends_once_the_slots_are_on_one_shard(void **state KW_UNU
 }
 
 static void test_rows_have_the_totals_of_the_last_minute(void **state KW_UNUSED) {
-    run(celery, 500, 10);
+    run(broker, 500, 10);
     assert_int_equal(kw_learner_row(learner, 0)->operations, 10 * 1000);
     assert_int_equal(kw_learner_row(learner, 0)->us, 10 * 1000 * 1000);
-    run(celery, 0, 60);
+    run(broker, 0, 60);
     assert_null(kw_learner_row(learner, 0));
 }
 
@@ -590,7 +607,7 @@ static void test_any_report_is_safe(void **state KW_UNUSED) {
         for (size_t at = 0; at < sizeof(bytes); at++) bytes[at] = (unsigned char)"a::b\0\1\xff"[rand_r(&seed) % 7];
         memcpy(bytes + offsetof(struct kw_sample, key_count), &(uint16_t){(uint16_t)(i % 18)}, sizeof(uint16_t));
         (void)kw_sampler_merge(&leader, (struct kw_arg){(char *)bytes, sizeof(bytes) - (i % 100 == 0)});
-        if (i % 500 == 0) run(celery, 0, 1);
+        if (i % 500 == 0) run(broker, 0, 1);
     }
 }
 
