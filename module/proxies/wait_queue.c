@@ -324,6 +324,7 @@ static void update_history(rm_context *context, int type, rm_string *key) {
     struct history *h = find_history(kw_text_of(key));
     if (!h) return;
     bool may_be_transaction = kw_server_call_is_running ? !is_popping : kw_step_server_is_in_hop;
+    if (kw_part_index_node.running) may_be_transaction = true; /* an entry does not show whether it belongs to one */
     if (may_be_transaction || !(type & (RM_ON_LIST | RM_ON_ZSET))) {
         remove_history(h);
     } else if (type & RM_ON_LIST) {
@@ -364,7 +365,8 @@ static bool subscribe(void) {
 
 /*
  * Returns a version of a key that has this length now, or 0 if it is missing. The version becomes invalid when the key
- * is deleted or replaced, when a step writes to it except with LMPOP or ZMPOP, or after a few seconds without a peek.
+ * is deleted or replaced, when a part writes to it, or a step except with LMPOP or ZMPOP, or after a few seconds
+ * without a peek.
  */
 static uint64_t version_of(struct kw_text key, size_t length) {
     if (!subscribe() || length == 0) return 0;

@@ -586,7 +586,7 @@ static bool has_all_shards(const struct wait *wait) {
 static bool is_verified(struct wait *wait) {
     if (wait->state == PEEKED) {
         bool skips = skips_other_slots(wait);
-        bool may_verify = wait->version && wait->failed_pops < MAX_FAILED_POPS;
+        bool may_verify = wait->version && (wait->failed_pops < MAX_FAILED_POPS || wait->is_degraded);
         /* An element that keeps moving between the keys could escape every pop that leaves one out. */
         wait->pops_all = is_strict(wait) && wait->failed_pops >= MAX_FAILED_POPS && has_all_shards(wait);
         wait->takes_locks = wait->pops_all || (skips && (is_strict(wait) || !may_verify));

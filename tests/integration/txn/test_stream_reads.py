@@ -260,7 +260,7 @@ class Faults(FaultTest):
     def test_a_stalled_transaction_holds_up_only_its_own_streams(self):
         _, locked, healthy = self.keys
         self.c.ok("XADD", healthy, 1, "f", "v")
-        committed = self.hold_after_commit([("MULTI",), ("INCR", self.a), ("XADD", locked, 1, "f", "v"), ("EXEC",)])
+        committed = self.hold_after_commit([("MULTI",), ("INCR", self.a), ("EVAL", "redis.call('XADD', KEYS[1], 1, 'f', 'v')", 1, locked), ("EXEC",)])
         complete = send(self.client(), [read(("XREAD",), [locked, *[healthy + name for name in MANY]])])
         self.assertEqual(ids_of(self.c.ok(*read((*GROUP, "BLOCK", 0), self.keys))), {healthy: ["1-0"]})
         self.c.cmd(*read((*GROUP, "BLOCK", 0), self.keys))
