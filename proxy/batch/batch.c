@@ -11,7 +11,9 @@ struct kw_batch_scheduler *kw_batch_get_scheduler(struct kw_worker *worker) {
     scheduler->worker = worker;
     TAILQ_INIT(&scheduler->forming);
     TAILQ_INIT(&scheduler->started);
+    TAILQ_INIT(&scheduler->away);
     STAILQ_INIT(&scheduler->ended_steps);
+    STAILQ_INIT(&scheduler->ended_guests);
     uv_timer_init(&worker->loop, &scheduler->timer);
     scheduler->timer.data = scheduler;
     scheduler->timer_us = UINT64_MAX;
@@ -28,11 +30,16 @@ struct kw_batch *kw_batch_new(struct kw_batch_scheduler *scheduler, unsigned rep
     return batch;
 }
 
+static struct kw_batch_list *list_of(const struct kw_batch *batch) {
+    if (!batch->is_started) return &batch->scheduler->forming;
+    return batch->is_away ? &batch->scheduler->away : &batch->scheduler->started;
+}
+
 struct kw_batch_participant *kw_batch_start(struct kw_batch *batch, size_t part_count) {
     KW_ASSERT(!batch->is_started && part_count > 0);
     TAILQ_REMOVE(&batch->scheduler->forming, batch, entry);
-    TAILQ_INSERT_TAIL(&batch->scheduler->started, batch, entry);
     batch->is_started = batch->is_closed = batch->is_due = true;
+    TAILQ_INSERT_TAIL(list_of(batch), batch, entry);
     batch->parts = kw_calloc(part_count, sizeof(*batch->parts));
     return batch->coordinator.parts = kw_calloc(part_count, sizeof(*batch->coordinator.parts));
 }
@@ -44,10 +51,7 @@ void kw_batch_clear_reply(struct kw_batch_reply *reply) {
 
 void kw_batch_free(struct kw_batch *batch) {
     KW_ASSERT(batch->remaining == 0 && batch->steps == 0 && batch != batch->scheduler->preparing);
-    if (batch->is_started)
-        TAILQ_REMOVE(&batch->scheduler->started, batch, entry);
-    else
-        TAILQ_REMOVE(&batch->scheduler->forming, batch, entry);
+    TAILQ_REMOVE(list_of(batch), batch, entry);
     for (size_t i = 0; i < batch->coordinator.part_count; i++) {
         kw_batch_clear_reply(&batch->parts[i].applied);
         kw_batch_clear_reply(&batch->parts[i].obstacle);

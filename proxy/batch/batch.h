@@ -6,6 +6,7 @@
  *   record.h     turns the members into entries, and those into one record for each shard
  *   transport.h  sends a step, and waits for its reply and for the replicas
  *   members.h    gives the members their replies, or parks them again
+ *   handover.h   lets one worker run the batches of several
  *   scheduler.h  starts batches, and drives them from the event loop
  *   sweep.h      finds the batches of dead proxies
  */
@@ -23,12 +24,38 @@ struct kw_batch_entry {
     uint32_t member;
     uint16_t slot;
     uint8_t flags;       /* enum kw_batch_entry_flag */
-    size_t offset, len;  /* in its member's frame */
+    size_t offset, len;  /* in its member's frame, or in its guest's commands */
     struct kw_arg reply; /* borrowed from its part; empty until that is applied, and if the reply is lost */
 };
 
+enum kw_batch_guest_outcome {
+    KW_GUEST_APPLIED,
+    KW_GUEST_OVERTAKEN, /* it has not run, and can try again */
+    KW_GUEST_REFUSED,   /* it has not run, and a node or the host may refuse it again */
+    KW_GUEST_LATE,      /* it has committed, and timed out after that */
+    KW_GUEST_IN_DOUBT,
+};
+
+/* The entries of another worker's batch: see handover.h. */
+struct kw_batch_guest {
+    STAILQ_ENTRY(kw_batch_guest) entry;
+    struct kw_worker *worker;
+    struct kw_batch *batch; /* of that worker */
+    struct kw_str entries;  /* owned array */
+    struct kw_str commands;
+    uint8_t replicas;
+    bool has_writes;
+    uint64_t start_us;
+
+    /* The host sets these. */
+    enum kw_batch_guest_outcome outcome;
+    struct kw_str replies; /* each after its length, as a node sends them; after a timeout, that node's address */
+};
+
+/* It has a request or a guest, and neither once it has left the batch. */
 struct kw_batch_member {
-    struct kw_request *req; /* owned if its client is gone; NULL once it has left the batch */
+    struct kw_request *req; /* owned if its client is gone */
+    struct kw_batch_guest *guest;
     uint32_t first_entry, entry_count;
     uint32_t pending; /* entries whose parts are not applied yet */
 };
@@ -59,7 +86,8 @@ struct kw_batch {
     size_t bytes;                   /* of the entries */
     uint32_t remaining;             /* members that have not left */
     uint8_t replicas;               /* that its members require */
-    bool has_writes, has_scripts;
+    bool has_writes, has_scripts, has_guests;
+    bool is_away;          /* another worker runs it, and it has one part for all shards */
     bool is_closed;        /* it takes no more members, and starts without waiting for another batch */
     bool is_started;       /* the fields below are set */
     bool is_reported;      /* its members know that it has committed */
@@ -77,9 +105,11 @@ struct kw_batch {
 
 struct kw_batch_scheduler {
     struct kw_worker *worker;
-    TAILQ_HEAD(, kw_batch) forming, started;
+    TAILQ_HEAD(kw_batch_list, kw_batch) forming, started, away;
     struct kw_batch *preparing; /* the batch for which the forming ones wait, or NULL */
     STAILQ_HEAD(, kw_batch_step) ended_steps;
+    STAILQ_HEAD(, kw_batch_guest) ended_guests;
+    uint64_t hands_over_until_us;
     struct kw_str forgets; /* owned array of the FORGET steps that leave with the next batch */
     bool is_due;           /* a batch may be able to start */
 
@@ -98,6 +128,10 @@ struct kw_batch_scheduler {
 
 static inline struct kw_batch_member *kw_batch_member_at(const struct kw_batch *batch, size_t index) {
     return (struct kw_batch_member *)batch->members.data + index;
+}
+
+static inline bool kw_batch_has_member(const struct kw_batch *batch, size_t index) {
+    return kw_batch_member_at(batch, index)->req || kw_batch_member_at(batch, index)->guest;
 }
 
 static inline size_t kw_batch_member_count(const struct kw_batch *batch) {

@@ -24,7 +24,7 @@ struct admission {
     bool is_responsive, has_replicas;
 };
 
-/* The requests of one step. */
+/* The requests of one step, or the entries of a guest. */
 struct command {
     struct kw_request *first, *end;
     struct kw_durability level;
@@ -136,7 +136,8 @@ static bool has_room(const struct kw_batch *batch, const struct command *command
 
 /* A command that has made a batch abort may do so again. */
 static bool runs_alone(const struct command *command) {
-    return command->first->order.aborts > 0 || command->entries > MAX_ENTRIES || command->bytes > MAX_BYTES;
+    if (command->first && command->first->order.aborts > 0) return true;
+    return command->entries > MAX_ENTRIES || command->bytes > MAX_BYTES;
 }
 
 static struct kw_batch *choose_batch(struct kw_batch_scheduler *scheduler, const struct command *command) {
@@ -187,4 +188,12 @@ bool kw_batch_forming_join(const struct kw_order_step *step) {
     }
     scheduler->is_due = true;
     return true;
+}
+
+void kw_batch_forming_add_guest(struct kw_batch_scheduler *scheduler, struct kw_batch_guest *guest) {
+    const struct command command = {.level = kw_durability_of_index(guest->replicas),
+                                    .entries = guest->entries.len / sizeof(struct kw_batch_entry),
+                                    .bytes = guest->commands.len};
+    kw_batch_record_add_guest(choose_batch(scheduler, &command), guest);
+    scheduler->is_due = true;
 }

@@ -1,6 +1,8 @@
 /* A command in a batch has its own reply, which can be an error, as it has in a pipeline to one server. */
 #include "proxy/batch/members.h"
 
+#include <string.h>
+
 #include "base/error.h"
 #include "base/resp/resp.h"
 #include "proxy/core/outage.h"
@@ -28,6 +30,14 @@ static KW_INLINE struct kw_request *take(struct kw_batch *batch, struct kw_batch
     if (KW_LIKELY(req->pipeline != NULL)) return req;
     kw_request_free(batch->scheduler->worker, req);
     return NULL;
+}
+
+static void end_guest(struct kw_batch *batch, struct kw_batch_member *member, enum kw_batch_guest_outcome outcome) {
+    KW_ASSERT(batch->remaining > 0);
+    member->guest->outcome = outcome;
+    STAILQ_INSERT_TAIL(&batch->scheduler->ended_guests, member->guest, entry);
+    member->guest = NULL;
+    batch->remaining--;
 }
 
 void kw_batch_members_drop_orphans(struct kw_batch *batch) {
@@ -144,20 +154,38 @@ static KW_INLINE struct kw_arg take_reply(struct kw_arg *rest) {
     return reply;
 }
 
-void kw_batch_members_deliver(struct kw_batch *batch, const struct kw_batch_part *part) {
-    KW_ASSERT(part->is_applied && batch->coordinator.decision == KW_DECISION_COMMITTED);
-    if (part->count == 0) return;
-    struct kw_arg payload = part->applied.payload, rest = {0};
-    if (payload.len > sizeof(uint64_t))
-        rest = (struct kw_arg){payload.data + sizeof(uint64_t), payload.len - sizeof(uint64_t)};
+static void complete_guest(struct kw_batch *batch, struct kw_batch_member *member) {
+    for (size_t i = 0; i < member->entry_count; i++) {
+        struct kw_arg reply = kw_batch_entry_at(batch, member->first_entry + i)->reply;
+        char len[sizeof(uint32_t)];
+        kw_batch_wire_put32(len, (uint32_t)reply.len);
+        kw_str_append(&member->guest->replies, len, sizeof(len));
+        if (reply.len > 0) kw_str_append(&member->guest->replies, reply.data, reply.len);
+    }
+    end_guest(batch, member, KW_GUEST_APPLIED);
+}
+
+static void deliver(struct kw_batch *batch, const struct kw_batch_part *part, struct kw_arg rest, uint64_t start_us) {
     uint64_t now_us = kw_worker_now_us(batch->scheduler->worker);
-    uint64_t sent_us = now_us - (now_us - batch->coordinator.start_us) / part->count;
+    uint64_t sent_us = now_us - (now_us - start_us) / part->count;
     for (size_t i = 0; i < part->count; i++) {
         struct kw_batch_entry *entry = kw_batch_part_entry(batch, part, i);
         struct kw_batch_member *member = kw_batch_member_at(batch, entry->member);
         entry->reply = take_reply(&rest);
-        if (--member->pending == 0) complete(batch, member, sent_us);
+        if (--member->pending > 0) continue;
+        if (member->guest)
+            complete_guest(batch, member);
+        else
+            complete(batch, member, sent_us);
     }
+}
+
+void kw_batch_members_deliver(struct kw_batch *batch, const struct kw_batch_part *part) {
+    KW_ASSERT(part->is_applied && batch->coordinator.decision == KW_DECISION_COMMITTED);
+    struct kw_arg payload = part->applied.payload, replies = {0};
+    if (payload.len > sizeof(uint64_t))
+        replies = (struct kw_arg){payload.data + sizeof(uint64_t), payload.len - sizeof(uint64_t)};
+    if (part->count > 0) deliver(batch, part, replies, batch->coordinator.start_us);
 }
 
 /* ---- Aborts */
@@ -253,7 +281,6 @@ static void update_routes(struct kw_worker *worker, const struct kw_batch_part *
 }
 
 void kw_batch_members_return(struct kw_batch *batch) {
-    KW_ASSERT(batch->coordinator.decision == KW_DECISION_ABORTED);
     for (size_t i = 0; i < kw_batch_member_count(batch); i++) {
         struct kw_batch_member *member = kw_batch_member_at(batch, i);
         if (member->req && member->req->pipeline)
@@ -261,14 +288,20 @@ void kw_batch_members_return(struct kw_batch *batch) {
         else
             (void)take(batch, member);
     }
+    enum kw_batch_guest_outcome outcome = KW_GUEST_OVERTAKEN;
     for (size_t i = 0; i < batch->coordinator.part_count && batch->remaining > 0; i++) {
         const struct kw_batch_participant *participant = &batch->coordinator.parts[i];
         const struct kw_batch_part *part = &batch->parts[i];
         if (!participant->is_at_fault || part->obstacle.status == KW_BATCH_OVERTAKEN) continue;
+        outcome = KW_GUEST_REFUSED;
         update_routes(batch->scheduler->worker, part, participant->slot);
         exclude_causes(batch, part);
     }
-    for (size_t i = 0; i < kw_batch_member_count(batch); i++) kw_batch_member_at(batch, i)->req = NULL;
+    for (size_t i = 0; i < kw_batch_member_count(batch); i++) {
+        struct kw_batch_member *member = kw_batch_member_at(batch, i);
+        if (member->guest) end_guest(batch, member, outcome);
+        member->req = NULL;
+    }
     batch->remaining = 0;
 }
 
@@ -283,13 +316,19 @@ static const char *address_of_late_node(const struct kw_batch *batch) {
     return "(unknown)";
 }
 
-static void time_out(const struct kw_batch *batch, struct kw_request *req) {
+static void time_out(struct kw_batch *batch, struct kw_batch_member *member, const char *address, bool is_committed) {
     struct kw_worker *worker = batch->scheduler->worker;
-    const char *address = address_of_late_node(batch);
+    if (member->guest) {
+        kw_str_append(&member->guest->replies, address, strlen(address) + 1);
+        end_guest(batch, member, is_committed ? KW_GUEST_LATE : KW_GUEST_IN_DOUBT);
+        return;
+    }
+    struct kw_request *req = take(batch, member);
+    if (!req) return;
     if (kw_request_is_read(req)) {
         if (!kw_route_reply_outage(worker, req))
             kw_request_reply_error(worker, req, "TIMEOUT Node %s did not respond within 'request-timeout'", address);
-    } else if (batch->coordinator.decision == KW_DECISION_COMMITTED) {
+    } else if (is_committed) {
         kw_request_reply_error(worker, req,
                                "INDOUBT The command has committed, but node %s did not finish it within "
                                "'request-timeout'. It will run when that shard is available. Do not repeat it.",
@@ -308,8 +347,28 @@ void kw_batch_members_expire(struct kw_batch *batch, uint64_t timeout_us) {
     uint64_t now_us = kw_worker_now_us(batch->scheduler->worker);
     for (size_t i = 0; i < kw_batch_member_count(batch); i++) {
         struct kw_batch_member *member = kw_batch_member_at(batch, i);
-        if (!member->req || !kw_order_deadline_has_expired(member->req, now_us, timeout_us)) continue;
-        struct kw_request *req = take(batch, member);
-        if (req) time_out(batch, req);
+        bool has_expired = member->guest
+                               ? now_us >= member->guest->start_us + timeout_us
+                               : member->req && kw_order_deadline_has_expired(member->req, now_us, timeout_us);
+        if (has_expired || timeout_us == 0)
+            time_out(batch, member, address_of_late_node(batch), batch->coordinator.decision == KW_DECISION_COMMITTED);
+    }
+}
+
+/* ---- Batches that were away */
+
+void kw_batch_members_settle(struct kw_batch *batch, const struct kw_batch_guest *guest) {
+    KW_ASSERT(batch->is_away);
+    switch (guest->outcome) {
+    case KW_GUEST_APPLIED:
+        deliver(batch, batch->parts, (struct kw_arg){guest->replies.data, guest->replies.len}, guest->start_us);
+        break;
+    case KW_GUEST_OVERTAKEN:
+    case KW_GUEST_REFUSED: kw_batch_members_return(batch); break;
+    case KW_GUEST_LATE:
+    case KW_GUEST_IN_DOUBT:
+        for (size_t i = 0; i < kw_batch_member_count(batch); i++)
+            time_out(batch, kw_batch_member_at(batch, i), guest->replies.data, guest->outcome == KW_GUEST_LATE);
+        break;
     }
 }

@@ -16,5 +16,8 @@ void kw_batch_members_return(struct kw_batch *batch);
 /* Fails the members that have waited for `timeout_us`. */
 void kw_batch_members_expire(struct kw_batch *batch, uint64_t timeout_us);
 
+/* Does one of these for a batch that was away. */
+void kw_batch_members_settle(struct kw_batch *batch, const struct kw_batch_guest *guest);
+
 /* Makes the error of this part the one that its command gets, if the part fails. */
 void kw_batch_members_blame(struct kw_request *part);

@@ -99,6 +99,40 @@ KW_INLINE void kw_batch_record_add(struct kw_batch *batch, struct kw_request *re
     batch->remaining++;
 }
 
+/* ---- Guests */
+
+void kw_batch_record_pack(struct kw_batch *batch, struct kw_batch_guest *guest) {
+    batch->is_away = true;
+    (void)kw_batch_start(batch, 1);
+    batch->by_part = kw_calloc(kw_batch_entry_count(batch), sizeof(*batch->by_part));
+    for (size_t i = 0; i < kw_batch_entry_count(batch); i++) {
+        struct kw_batch_entry entry = *kw_batch_entry_at(batch, i);
+        const struct kw_batch_member *member = kw_batch_member_at(batch, entry.member);
+        if (!member->req) continue;
+        size_t start = guest->commands.len;
+        if (member->req->plan.skipped_replies)
+            kw_str_append(&guest->commands, kw_frame_chunk(&member->req->frame).data + entry.offset, entry.len);
+        else
+            kw_frame_append_to(&member->req->frame, &guest->commands);
+        entry.offset = start;
+        kw_str_append(&guest->entries, &entry, sizeof(entry));
+        batch->by_part[batch->parts[0].count++] = (uint32_t)i;
+    }
+}
+
+void kw_batch_record_add_guest(struct kw_batch *batch, struct kw_batch_guest *guest) {
+    KW_ASSERT(!batch->is_started && guest->entries.len > 0);
+    const struct kw_batch_entry *entries = (const struct kw_batch_entry *)guest->entries.data;
+    uint32_t count = (uint32_t)(guest->entries.len / sizeof(*entries));
+    const struct kw_batch_member member = {
+        .guest = guest, .first_entry = (uint32_t)kw_batch_entry_count(batch), .entry_count = count, .pending = count};
+    for (uint32_t i = 0; i < count; i++) add_entry(batch, entries[i]);
+    kw_str_append(&batch->members, &member, sizeof(member));
+    batch->has_writes |= guest->has_writes;
+    batch->has_guests = true;
+    batch->remaining++;
+}
+
 /* ---- Parts */
 
 /* The first entry of a command on each shard follows another command there. */
@@ -107,7 +141,7 @@ static void mark_boundaries(const struct kw_batch *batch, const uint32_t *part_o
     size_t *last_command = kw_calloc(part_count, sizeof(*last_command)), command = 0;
     for (size_t i = 0; i < kw_batch_entry_count(batch); i++) {
         struct kw_batch_entry *entry = kw_batch_entry_at(batch, i);
-        if (!kw_batch_member_at(batch, entry->member)->req) continue;
+        if (!kw_batch_has_member(batch, entry->member)) continue;
         size_t index = part_of_node[owners[entry->slot]] - 1;
         struct kw_batch_part *part = &batch->parts[index];
         command += !(entry->flags & KW_ENTRY_JOINED);
@@ -127,7 +161,7 @@ size_t kw_batch_record_divide(struct kw_batch *batch) {
     size_t part_count = 0, entry_count = 0;
     for (size_t i = 0; i < kw_batch_entry_count(batch); i++) {
         const struct kw_batch_entry *entry = kw_batch_entry_at(batch, i);
-        if (kw_batch_member_at(batch, entry->member)->req) part_count += by_node[routes->owner[entry->slot]]++ == 0;
+        if (kw_batch_has_member(batch, entry->member)) part_count += by_node[routes->owner[entry->slot]]++ == 0;
     }
     (void)kw_batch_start(batch, part_count);
     /* Each node's number of entries becomes the position of its part, from 1. */
@@ -187,8 +221,13 @@ static KW_INLINE void put(struct writer *writer, const char *bytes, size_t len, 
 }
 
 static KW_INLINE void put_entry(struct writer *writer, const struct kw_batch_entry *entry,
-                                const struct kw_frame *frame) {
+                                const struct kw_batch_member *member) {
     put(writer, (const char *)&entry->flags, 1, NULL);
+    if (member->guest) {
+        put(writer, member->guest->commands.data + entry->offset, entry->len, NULL);
+        return;
+    }
+    const struct kw_frame *frame = &member->req->frame;
     if (frame->chunk)
         put(writer, kw_frame_chunk(frame).data + entry->offset, entry->len - frame->rest.bytes, frame->chunk);
     for (const struct kw_seg *seg = frame->rest.head; seg; seg = seg->next)
@@ -209,7 +248,7 @@ static void append_sources(const struct kw_batch *batch, const struct kw_batch_p
     struct kw_str digests = {0}, text = {0};
     for (size_t i = 0; i < part->count; i++) {
         const struct kw_request *req = kw_batch_member_at(batch, kw_batch_part_entry(batch, part, i)->member)->req;
-        struct kw_arg digest = req->plan.flags & KW_REQF_EVALSHA ? kw_request_arg(req, 1) : (struct kw_arg){0};
+        struct kw_arg digest = req && req->plan.flags & KW_REQF_EVALSHA ? kw_request_arg(req, 1) : (struct kw_arg){0};
         if (digest.len != KW_SHA1_HEX || has_digest(&digests, digest)) continue;
         kw_str_append(&digests, digest.data, digest.len);
         kw_str_clear(&text);
@@ -255,7 +294,7 @@ int kw_batch_record_write(const struct kw_batch *batch, const struct kw_batch_pa
     put(&writer, start.data, start.len, NULL);
     for (size_t i = 0; i < part->count; i++) {
         const struct kw_batch_entry *entry = kw_batch_part_entry(batch, part, i);
-        put_entry(&writer, entry, &kw_batch_member_at(batch, entry->member)->req->frame);
+        put_entry(&writer, entry, kw_batch_member_at(batch, entry->member));
     }
     flush(&writer);
     KW_ASSERT(writer.left == 0);

@@ -14,6 +14,11 @@ static inline size_t kw_batch_record_count_entries(const struct kw_request *req)
 /* Adds a member and its entries. `is_joined` makes them atomic with those of the previous member. */
 void kw_batch_record_add(struct kw_batch *batch, struct kw_request *req, bool is_joined);
 
+void kw_batch_record_add_guest(struct kw_batch *batch, struct kw_batch_guest *guest);
+
+/* Starts the batch as one that is away, and copies the entries of its remaining members. */
+void kw_batch_record_pack(struct kw_batch *batch, struct kw_batch_guest *guest);
+
 /*
  * Starts the batch with a part for each node, according to the current routes, and leaves out the members that have
  * left. At least one must remain. Returns the number of parts.

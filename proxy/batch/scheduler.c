@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "proxy/batch/handover.h"
 #include "proxy/batch/members.h"
 #include "proxy/batch/record.h"
 #include "proxy/batch/sweep.h"
@@ -99,6 +100,8 @@ static void note_obstacle(struct kw_batch_step *step) {
     }
     if (step->reply.status == KW_BATCH_OVERTAKEN) catch_up(step->batch->scheduler, step->reply.payload);
     if (step->reply.status == KW_BATCH_QUEUED) note_queued(step->batch, part);
+    if (step->reply.status == KW_BATCH_QUEUED || step->reply.status == KW_BATCH_OVERTAKEN)
+        kw_batch_handover_note_conflict(step->batch->scheduler);
     move_reply(&part->obstacle, &step->reply);
 }
 
@@ -186,36 +189,27 @@ void kw_batch_scheduler_collect(struct kw_worker *worker) {
         kw_batch_transport_free(step);
     }
     drive_all(scheduler, !has_timer_fired);
+    kw_batch_handover_return_guests(scheduler);
 }
 
 /* ---- Starting */
 
-static const struct kw_request *first_member(const struct kw_batch *batch) {
-    const struct kw_batch_member *member = kw_batch_member_at(batch, 0);
-    while (!member->req) member++;
-    return member->req;
-}
-
 static void start(struct kw_batch *batch) {
     struct kw_batch_scheduler *scheduler = batch->scheduler;
-    kw_batch_members_drop_orphans(batch);
-    if (batch->remaining == 0) {
-        kw_batch_free(batch);
-        return;
-    }
     /* Only a command that has a batch to itself has been tried before. */
-    const struct kw_request *first = first_member(batch);
+    const struct kw_request *first = kw_batch_member_at(batch, 0)->req;
+    unsigned aborts = first ? first->order.aborts : 0;
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
-    uint64_t patience_us = (uint64_t)PATIENCE_US << MIN(first->order.aborts, PATIENCE_DOUBLINGS_MAX);
+    uint64_t patience_us = (uint64_t)PATIENCE_US << MIN(aborts, PATIENCE_DOUBLINGS_MAX);
     if (batch->is_closed) patience_us += batch->bytes / 1024 * PATIENCE_US_PER_KIB;
     batch->id = next_id(scheduler);
-    batch->since_ms = (kw_clock_wall_us() - (now_us - MIN(first->start_us, now_us))) / 1000;
-    batch->reserve_ms = first->order.aborts > 1 && first->order.lock_waits > 1 ? RESERVE_MS : 0;
+    batch->since_ms = (kw_clock_wall_us() - (first ? now_us - MIN(first->start_us, now_us) : 0)) / 1000;
+    batch->reserve_ms = aborts > 1 && first->order.lock_waits > 1 ? RESERVE_MS : 0;
     if (!batch->is_closed) scheduler->preparing = batch;
 
     size_t part_count = kw_batch_record_divide(batch);
     unsigned flags = batch->has_writes ? 0 : KW_BATCH_READ_ONLY;
-    if (part_count == 1 && !batch->has_scripts) flags |= KW_BATCH_AT_ONCE;
+    if (part_count == 1 && !batch->has_scripts && !batch->has_guests) flags |= KW_BATCH_AT_ONCE;
     kw_batch_coordinator_init(&batch->coordinator, batch->coordinator.parts, (uint32_t)part_count, flags, patience_us,
                               now_us);
     kw_batch_transport_send_forgets(scheduler);
@@ -230,11 +224,17 @@ void kw_batch_scheduler_start(struct kw_worker *worker) {
         next = TAILQ_NEXT(batch, entry);
         const struct kw_batch *preparing = batch->is_closed ? NULL : scheduler->preparing;
         uint64_t start_us = preparing ? preparing->coordinator.start_us + LONGEST_PREPARE_US : 0;
-        if (start_us <= kw_worker_now_us(worker))
-            start(batch);
-        else
+        if (start_us > kw_worker_now_us(worker)) {
             wake_at(scheduler, start_us);
+            continue;
+        }
+        kw_batch_members_drop_orphans(batch);
+        if (batch->remaining == 0)
+            kw_batch_free(batch);
+        else if (!kw_batch_handover_try(batch))
+            start(batch);
     }
+    kw_batch_handover_return_guests(scheduler);
 }
 
 bool kw_batch_scheduler_has_work(const struct kw_worker *worker) {
@@ -265,6 +265,7 @@ void kw_batch_scheduler_tick(struct kw_worker *worker) {
     if (!scheduler) return;
     for (struct kw_batch *batch = TAILQ_FIRST(&scheduler->started); batch; batch = TAILQ_NEXT(batch, entry))
         check_timeouts(batch);
+    kw_batch_handover_return_guests(scheduler);
     kw_batch_transport_send_forgets(scheduler);
     if (worker->links.dirty || worker->clients.dirty || scheduler->has_timer_fired) kw_worker_wake(worker);
 }
@@ -292,8 +293,9 @@ bool kw_batch_scheduler_needs_leaving_node(const struct kw_worker *worker) {
 
 bool kw_batch_scheduler_is_busy(const struct kw_worker *worker) {
     const struct kw_batch_scheduler *scheduler = worker->batches;
-    return scheduler &&
-           (!TAILQ_EMPTY(&scheduler->forming) || !TAILQ_EMPTY(&scheduler->started) || scheduler->forgets.len);
+    if (!scheduler) return false;
+    return !TAILQ_EMPTY(&scheduler->forming) || !TAILQ_EMPTY(&scheduler->started) || !TAILQ_EMPTY(&scheduler->away) ||
+           scheduler->forgets.len > 0;
 }
 
 void kw_batch_scheduler_abandon(struct kw_worker *worker) {

@@ -137,10 +137,11 @@ static void add_reads(struct kw_batch_step *step) {
     if (!runs_commands(batch, step->call.verb) || !kw_link_batch_has_seals(step->link, level_of(batch))) return;
     for (size_t i = 0; i < part->count; i++) {
         const struct kw_batch_entry *entry = kw_batch_part_entry(batch, part, i);
+        if (!kw_batch_has_member(batch, entry->member)) continue;
         const struct kw_request *req = kw_batch_member_at(batch, entry->member)->req;
-        if (!req || !kw_durability_is_set(kw_durable_required(step->link->worker, req))) continue;
-        uint32_t scope = req->plan.skipped_replies ? kw_seal_wire_slot_scope(entry->slot)
-                                                   : kw_link_batch_scope(req, kw_frame_head(&req->frame));
+        if (req && !kw_durability_is_set(kw_durable_required(step->link->worker, req))) continue;
+        uint32_t scope = req && !req->plan.skipped_replies ? kw_link_batch_scope(req, kw_frame_head(&req->frame))
+                                                           : kw_seal_wire_slot_scope(entry->slot);
         step->last_read = kw_link_batch_add_read(step->link, scope);
         if (!step->first_read) step->first_read = step->last_read;
     }

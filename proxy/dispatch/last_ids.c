@@ -8,6 +8,7 @@
 #include "proxy/core/consistency.h"
 #include "proxy/core/request.h"
 #include "proxy/dispatch/dispatch.h"
+#include "proxy/order/batch.h"
 #include "proxy/request/blocking/blocking.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/session.h"
@@ -43,8 +44,9 @@ void kw_last_ids_look_up(const struct kw_call *call) {
     struct kw_pipeline *pipeline = &call->session->pipeline;
     if (!pipeline->queue_head || strcmp(call->cmd->name, "xread") != 0) return;
     size_t count = kw_xread_command_streams(call->cmd, call->argv, call->argc), lookups = 0;
-    /* Separate lookups could fall on both sides of a transaction. */
-    if (count > 1 && kw_consistency_is_strict(pipeline)) return;
+    /* A strict client's lookups must wait for a pass, which puts them in one batch. */
+    bool can_batch = pipeline->order.head && kw_order_batch_is_available(pipeline->worker);
+    if (count > 1 && kw_consistency_is_strict(pipeline) && !can_batch) return;
     struct kw_slot_set used = {0};
     if (!find_used_slots(pipeline, &used)) return;
     for (size_t at = call->argc - count; at < call->argc && lookups < MAX_LOOKUPS; at++) {

@@ -11,6 +11,7 @@
 #include "proxy/order/locks.h"
 #include "proxy/order/loss.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/order/strict.h"
 
 enum {
@@ -45,6 +46,10 @@ static KW_INLINE bool can_join(const struct kw_request *req) {
     return !req->is_async && kw_frame_bytes(&req->frame) <= MAX_MEMBER_BYTES && !depends_on_link(req);
 }
 
+static bool is_lookup(const struct kw_request *req) {
+    return req && req->blocking.id_position;
+}
+
 /* Commands of one slot take only one round trip as a bundle, as long as they fit in one. */
 static bool starts_long_run(const struct kw_request *first) {
     bool fits_bundle = true;
@@ -53,6 +58,7 @@ static bool starts_long_run(const struct kw_request *first) {
         if (!kw_order_strict_applies(req) && kw_request_is_read(req)) continue; /* it may go to a replica */
         if (kw_order_strict_is_part(req)) return true;                          /* which needs a batch anyway */
         if (!can_join(req)) return false;
+        if (req != first && is_lookup(req)) return true; /* or it could miss a fast response to an earlier command */
         if (req->plan.slot != first->plan.slot || req->plan.skipped_replies) fits_bundle = false;
         if (++count > KW_BUNDLE_MAX_MEMBERS || (count >= MIN_MEMBERS && !fits_bundle)) return true;
     }
@@ -65,6 +71,20 @@ bool kw_order_batch_is_wanted(const struct kw_request *req, bool follows_member)
     if (!can_join(req) || !kw_order_batch_is_available(req->pipeline->worker)) return false;
     if (follows_member || req->order.txn || req->order.needs_locks || req->order.was_rejected) return true;
     return starts_long_run(req);
+}
+
+/* Separate lookups could fall on both sides of a transaction. Without them, the XREAD resolves its IDs by itself. */
+struct kw_request *kw_order_batch_last_lookup(struct kw_request *first) {
+    if (KW_LIKELY(!is_lookup(first)) || !is_lookup(first->order.next)) return first;
+    struct kw_request *last = first;
+    bool can_all_join = can_join(first);
+    while (is_lookup(last->order.next)) can_all_join &= can_join(last = last->order.next);
+    if (can_all_join) return last;
+    for (struct kw_request *req = first; req != last->order.next; req = req->order.next) {
+        kw_request_reply_error(req->pipeline->worker, req, "TRYAGAIN The lookup was skipped.");
+        kw_order_retry_give_up(req);
+    }
+    return first;
 }
 
 /* ---- Split commands */

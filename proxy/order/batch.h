@@ -44,5 +44,8 @@ struct kw_request *kw_order_batch_last_part(struct kw_request *first, bool *is_w
 /* Returns true if a part of the request's command has completed. */
 bool kw_order_batch_has_lost_part(const struct kw_request *part);
 
+/* Returns `first`, or the last of the adjacent lookups (dispatch/last_ids.h) that must join with it. Can fail them. */
+struct kw_request *kw_order_batch_last_lookup(struct kw_request *first);
+
 /* Returns true if a request that is no part should join a batch. All earlier ones must be members, or none. */
 bool kw_order_batch_is_wanted(const struct kw_request *req, bool follows_member);

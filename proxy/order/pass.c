@@ -249,7 +249,9 @@ static bool choose_batch(struct kw_order_pass *pass, struct kw_order_step *step)
     if (req->order.is_timed || tables->earlier.has_unbatched || follows_relaxed_read(tables, step)) return false;
     step->previous = tables->earlier.last_member;
     if (!is_part && req->order.hold == KW_HOLD_LATER_INFLIGHT) return false; /* see find_later_inflight() */
-    return is_part || kw_order_batch_is_wanted(req, step->previous != NULL);
+    if (is_part) return true;
+    step->last = kw_order_batch_last_lookup(req);
+    return kw_order_batch_is_wanted(req, step->previous != NULL);
 }
 
 /* The requests of the step have not joined a batch. Their timeouts run unless an earlier member holds them back. */

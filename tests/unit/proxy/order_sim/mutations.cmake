@@ -54,3 +54,12 @@ kw_order_mutation(admin_link_overtakes gate.c "!kw_client_user_allows(cmd)" "fal
 # A read that lost its link before it was confirmed could see a later write if it ran again.
 kw_order_mutation(kept_read_runs_again loss.c "if (link_id) return KW_VERDICT_RESEND;" "")
 kw_order_mutation(rerun_sees_later_write loss.c "!req->order.follows_rerun &&" "")
+
+# Broken rules for timed reads and queued batches.
+kw_order_mutation(changed_read_counts timed_read.c "!req->attempt.is_current || req->order.is_stale" "req->order.is_stale")
+kw_order_mutation(later_reads_stay_current timed_read.c "make_stale(req->order.next, true);" "")
+kw_order_mutation(part_completes_alone timed_read.c "kw_request_root(req)->group->unanswered > 0" "false")
+kw_order_mutation(batch_overtakes_request pass.c "earlier->has_ordered = earlier->has_unbatched = true" "earlier->has_ordered = true")
+kw_order_mutation(request_overtakes_batch pass.c "earlier->has_request = earlier->has_ordered = true" "earlier->has_request = true")
+kw_order_mutation(batch_overtakes_relaxed_read pass.c "if (has_unbatched_request(tables, req->plan.slot)) return true;" "")
+kw_order_mutation(rejected_request_joins_early pass.c "!is_part && req->order.hold == KW_HOLD_LATER_INFLIGHT" "false")
