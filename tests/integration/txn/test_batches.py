@@ -38,6 +38,7 @@ def random_commands(rng, keys):
 class BatchTest(ComparisonTest):
     def setUp(self):
         super().setUp()
+        self.c.ok("DEL", "a", "b", "c")  # waits until the flush has released the nodes
         self.c.pipeline([("GET", "missing")] * 300)  # the proxy reads few commands at once until it knows their replies' size
 
     def batches(self):
