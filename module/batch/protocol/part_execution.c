@@ -52,7 +52,8 @@ static void start_outcome(struct kw_queued_part *part) {
         part->next_lock++;
 }
 
-static void load_sources(struct kw_part_node *node, const struct kw_queued_part *part) {
+static void load_sources(struct kw_part_node *node, struct kw_queued_part *part) {
+    part->has_loaded_sources = true;
     struct kw_text entries = kw_part_node_body(part);
     for (struct kw_part_entry entry; kw_part_record_read_entry(&entries, &entry);)
         if (entry.flags & KW_ENTRY_SOURCE) (void)node->server->run(&entry, false);
@@ -70,7 +71,7 @@ static void run_entry(struct kw_part_node *node, struct kw_queued_part *part, co
 
     bool is_by_digest =
         entry->is_script && (kw_text_is(entry->name, "evalsha") || kw_text_is(entry->name, "evalsha_ro"));
-    if (!is_by_digest || !kw_text_skip(&reply, "-NOSCRIPT")) return;
+    if (!is_by_digest || part->has_loaded_sources || !kw_text_skip(&reply, "-NOSCRIPT")) return;
     if (node->server->has_script(kw_part_record_argument(entry, 0))) return;
     load_sources(node, part);
     part->outcome.len = start;
@@ -108,6 +109,7 @@ static bool run_stage(struct kw_part_node *node, struct kw_queued_part *part) {
     bool has_woken = false, is_complete = true;
     uint32_t first = part->state.progress;
 
+    part->has_loaded_sources = false; /* SCRIPT FLUSH can run between two stages */
     node->running = part;
     while (read_command(&entries, &entry)) {
         bool needs_new_time = entry.flags & KW_ENTRY_NEW_TIME && part->is_locked && part->state.progress > first;
@@ -171,18 +173,21 @@ static void schedule(struct kw_part_node *node, struct kw_queued_part *part) {
     node->server->schedule_stages();
 }
 
-/*
- * Only a forced change or another tool's atomic migration can take a locked slot away. Its entries then fail, because
- * the other keys must not stay locked forever.
- */
 static bool can_run(struct kw_part_node *node, const struct kw_queued_part *part) {
-    const struct kw_part_server *server = node->server;
     bool writes = kw_part_node_writes(part);
-    if (!server->is_available(writes) || !server->has_slot(part->header.name.slot, writes)) return false;
-    if (writes && server->now_ms() - part->changed_ms >= KW_BATCH_TOMBSTONE_MS) return true;
+    return node->server->is_available(writes) && node->server->has_slot(part->header.name.slot, writes);
+}
+
+/*
+ * Only a forced change or another tool's atomic migration can take a locked slot away. Its entries eventually fail,
+ * because the other keys must not stay locked forever.
+ */
+static bool must_wait_for_slot(struct kw_part_node *node, const struct kw_queued_part *part) {
+    bool writes = kw_part_node_writes(part);
+    if (writes && node->server->now_ms() - part->changed_ms >= KW_BATCH_TOMBSTONE_MS) return false;
     for (size_t i = 0; i < part->lock_count; i++)
-        if (!server->has_slot(kw_part_node_slot_of(part->locks[i].scope), writes)) return false;
-    return true;
+        if (!node->server->has_slot(kw_part_node_slot_of(part->locks[i].scope), writes)) return true;
+    return false;
 }
 
 static void start(struct kw_part_node *node, struct kw_queued_part *part, uint64_t attempt) {
@@ -206,7 +211,7 @@ void kw_part_execution_apply(struct kw_part_node *node, struct kw_queued_part *p
     KW_MODULE_ASSERT(part->state.kind == KW_PART_RECORD && kw_part_queue_has_turn(part));
     if (part->is_staged) {
         kw_part_reply_block(node, part, 0);
-    } else if (!can_run(node, part)) {
+    } else if (must_wait_for_slot(node, part)) {
         kw_part_reply_status(node, KW_BATCH_UNAVAILABLE);
     } else if (part->has_scripts && part->is_inherited && !(part->state.flags & KW_PART_ATTEMPTED)) {
         part->state.flags |= KW_PART_ATTEMPTED;

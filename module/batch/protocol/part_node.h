@@ -68,7 +68,7 @@ struct kw_queued_part {
     size_t blocked;   /* the locks that are not granted */
     uint64_t turn_ms; /* when the last one was */
     bool is_locked;   /* its locks are in the table */
-    bool has_scripts;
+    bool has_scripts, has_loaded_sources;
     bool skips_scripts; /* see part_execution.c */
     LIST_HEAD(, kw_part_waiter) waiters;
 

@@ -6,7 +6,7 @@
 #include "module/lib/reply.h"
 
 #define KEY_PREFIX "keyway:{"
-#define KEY_KIND   "}part:"
+#define KEY_KIND   "part:"
 
 enum { FIELD_SIZE = 8, HEX_DIGITS = 16, MAX_ARGUMENTS = INT32_MAX / 2 };
 enum { STATE_FORMAT, STATE_KIND, STATE_FLAGS, STATE_ZERO, STATE_PROGRESS };
@@ -32,6 +32,7 @@ struct kw_text kw_part_record_key(struct kw_part_name name, char buffer[KW_PART_
     KW_MODULE_ASSERT(name.slot >= 0 && name.slot < KW_SLOT_COUNT);
     char *at = mempcpy(buffer, KEY_PREFIX, strlen(KEY_PREFIX));
     at = mempcpy(at, kw_slot_tag((unsigned)name.slot), KW_SLOT_TAG_LEN);
+    *at++ = '}';
     at = mempcpy(at, KEY_KIND, strlen(KEY_KIND));
     at = print_hex(at, name.id.timestamp_us);
     (void)print_hex(at, name.id.origin);
@@ -40,7 +41,7 @@ struct kw_text kw_part_record_key(struct kw_part_name name, char buffer[KW_PART_
 
 bool kw_part_record_parse_key(struct kw_text key, struct kw_part_name *name) {
     struct kw_text id = key;
-    if (key.len != KW_PART_NAME_SIZE || !kw_key_skip_tag(&id) || !kw_text_skip(&id, KEY_KIND + 1)) return false;
+    if (key.len != KW_PART_NAME_SIZE || !kw_key_skip_tag(&id) || !kw_text_skip(&id, KEY_KIND)) return false;
     name->slot = kw_key_slot(key);
     if (memcmp(key.data + strlen(KEY_PREFIX), kw_slot_tag((unsigned)name->slot), KW_SLOT_TAG_LEN) != 0) return false;
     return parse_hex(id.data, &name->id.timestamp_us) && parse_hex(id.data + HEX_DIGITS, &name->id.origin);

@@ -116,7 +116,9 @@ static void serve(struct kw_part_node *node, const struct kw_part_step *step, bo
     struct kw_queued_part *part = kw_part_store_find(node, step->name);
     bool writes = needs_writes(step, part, may_write);
     bool can_serve = (may_write || !writes) && node->server->is_available(writes);
-    if (!can_serve || !node->server->has_slot(step->name.slot, writes) ||
+    /* Asking for the slot costs as much as a command, and a marker may be deleted wherever it is. */
+    bool needs_slot = step->verb != KW_BATCH_FORGET || !part;
+    if (!can_serve || (needs_slot && !node->server->has_slot(step->name.slot, writes)) ||
         (part && part->state.kind == KW_PART_UNREAD)) {
         kw_part_reply_status(node, KW_BATCH_UNAVAILABLE);
     } else if (part && part->state.kind == KW_PART_RECORD) {

@@ -158,9 +158,10 @@ void kw_part_store_save(struct kw_part_node *node, struct kw_queued_part *part) 
 void kw_part_store_remove(struct kw_part_node *node, struct kw_queued_part *part) {
     char buffer[KW_PART_NAME_SIZE];
     struct kw_text key = kw_part_record_key(part->header.name, buffer);
-    bool is_stored = part->is_stored;
+    /* The flush that a marker has outlasted may have been that of another database. */
+    bool may_be_stored = part->is_stored || part->state.kind != KW_PART_RECORD;
     free_part(node, part, KW_BATCH_ABORTED);
-    if (is_stored) node->server->remove(key);
+    if (may_be_stored) node->server->remove(key);
 }
 
 void kw_part_store_leave_marker(struct kw_part_node *node, struct kw_queued_part *part, char *marker, size_t size) {

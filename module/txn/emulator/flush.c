@@ -114,10 +114,6 @@ static struct kw_text delete_page(struct kw_emulator *e, struct kw_text cursor) 
     return error.len ? error : cursor;
 }
 
-static bool is_covered(struct kw_text key, bool is_written KW_UNUSED, const void *hold) {
-    return kw_flush_hold_covers(hold, key);
-}
-
 /*
  * Returns a key whose lock keeps the script's hold from being drained, or a missing text. With `is_parked`, only the
  * locks of parked transactions count, and otherwise only the others.
@@ -134,7 +130,7 @@ static struct kw_text find_awaited_lock(struct kw_step *s, bool is_parked) {
         }
     }
     if (!hold || is_parked || !s->server->find_part_key) return (struct kw_text){0};
-    struct kw_text key = s->server->find_part_key(is_covered, hold);
+    struct kw_text key = s->server->find_part_key(kw_flush_hold_covers_part_key, hold);
     return key.data ? kw_arena_copy(&s->arena, key) : key;
 }
 

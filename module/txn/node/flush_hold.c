@@ -113,6 +113,10 @@ bool kw_flush_hold_covers(const struct kw_flush_hold *hold, struct kw_text key) 
     return (mask_of(hold) & databases_of(KW_LIST(key))) != 0;
 }
 
+bool kw_flush_hold_covers_part_key(struct kw_text key, bool is_written KW_UNUSED, const void *hold) {
+    return kw_flush_hold_covers(hold, key);
+}
+
 /* ---- The log of new keys */
 
 void kw_flush_hold_stop_log(struct kw_flush_hold *hold) {

@@ -72,6 +72,8 @@ bool kw_flush_hold_admits_commit(struct kw_flush_holds *holds, struct kw_text_li
                                  long long now_ms);
 /* Returns true for a client's key in a database of the hold. */
 bool kw_flush_hold_covers(const struct kw_flush_hold *hold, struct kw_text key);
+/* Does the same as a test for kw_part_index_find_key(). */
+bool kw_flush_hold_covers_part_key(struct kw_text key, bool is_written, const void *hold);
 
 /* ---- The log of new keys. It stops by itself if it grows too large, or if no page runs for KW_MAX_FLUSH_HOLD_MS. */
 

@@ -699,6 +699,11 @@ static bool has_transaction_locks(void) {
     return false;
 }
 
+/* The batches of other databases continue, so the node may never be without a part. */
+static bool has_part_under(const struct kw_flush_hold *hold) {
+    return kw_part_index_node.is_rebuilding || kw_part_index_find_key(kw_flush_hold_covers_part_key, hold).data;
+}
+
 /* KW.HOLD id ttl_ms database|ALL [since_ms]. Returns the hold's serial, or 0 until it is drained. See flush_hold.h. */
 int kw_step_server_hold_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 4 && argc != 5) return rm.WrongArity(context);
@@ -715,7 +720,7 @@ int kw_step_server_hold_command(rm_context *context, rm_string **argv, int argc)
                           rm.Milliseconds(), (long long)ttl_ms);
     if (!hold) return rm.ReplyWithLongLong(context, 0);
     hold->since_ms = since_ms;
-    if (!hold->is_drained) hold->is_drained = !has_transaction_locks() && !kw_part_index_has_locks();
+    if (!hold->is_drained) hold->is_drained = !has_transaction_locks() && !has_part_under(hold);
     return rm.ReplyWithLongLong(context, hold->is_drained ? hold->serial : 0);
 }
 

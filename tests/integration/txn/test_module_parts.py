@@ -274,6 +274,7 @@ class OtherLocks(PartTest):
         self.assertTrue(is_locked(self.c("FLUSHALL")))
         self.assertEqual(self.c("KW.HOLD", "flush", 10_000, 0), 0)
         self.addCleanup(self.node, "KW.HOLD", "flush", 0, 0)
+        self.assertGreater(self.c("KW.HOLD", "other", 0, 3), 0)
         self.c(*part.step(APPLY))
         self.assertGreater(self.c("KW.HOLD", "flush", 10_000, 0), 0)
         self.node("KW.RESERVE", "NODE", 1, 0)
@@ -312,6 +313,19 @@ class Stages(PartTest):
         part = self.prepare(source(INCR), source(liar), *calls, entry(*calls[0], flags=NEW_TIME), key="a")
         self.c.ok("SCRIPT", "FLUSH")
         self.assertEqual(self.c(*part.step(APPLY)), applied(2, b":1\r\n", b"-NOSCRIPT no\r\n", b":1\r\n", b":3\r\n"))
+
+    def test_a_pause_between_stages_leaves_the_part_committed(self):
+        waiter, client = self.block("BLPOP", "q", 0), self.connect()
+        waiter.send(encode("CLIENT", "PAUSE", 60_000, "WRITE"))  # runs as soon as it has been served
+        self.block("BLPOP", "r", 0)  # the server sleeps after the second stage, but not always after the first
+        part = Part(("LPUSH", "q", 1), ("LPUSH", "r", 1), ("INCR", "a"), flags=AT_ONCE)
+        try:
+            self.assertEqual(client(*part.prepare), b"Q")
+            self.assertTrue(is_locked(self.c("GET", "a")))
+        finally:
+            self.c.ok("CLIENT", "UNPAUSE")
+        self.assertEqual([client(*part.step(ABORT)), client(*part.step(APPLY))], [b"K", applied(2, *[b":1\r\n"] * 3)])
+        wait_until(lambda: self.run_at_once(("GET", "a"))[:1] == b"A", what="the postponed commands to have run")
 
     def test_a_busy_script_survives_its_connection(self):
         slow = "local sum = 0 for i = 1, 2e7 do sum = sum + i end return redis.call('INCR', KEYS[1])"
