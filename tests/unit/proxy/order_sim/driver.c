@@ -270,6 +270,7 @@ static bool allows_resend(struct link *link, struct kw_request *req, enum kw_ord
     }
     uint64_t link_id = req->order.loss.link_id;
     struct kw_mark_report report = nodes_report_marks(link->node, sim.links[link_id - 1]);
+    if (kw_request_is_read(req) && sim_random(4) == 0) report = (struct kw_mark_report){0}; /* a former owner's */
     bool client_has_left = sim_random(16) == 0;
     enum kw_order_loss_decision decision = kw_order_loss_decide(req, &report, client_has_left);
     coverage.decisions[decision]++;
