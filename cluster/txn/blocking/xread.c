@@ -433,7 +433,9 @@ static bool has_state(const struct kw_xread *streams, enum stream_state state) {
 static bool retry_locked(struct kw_xread *streams, uint64_t now_us) {
     struct round *round = &streams->round;
     if (!has_state(streams, LOCKED)) return false;
-    if (!round->patient_until_us) round->patient_until_us = now_us + KW_PEEK_LOCK_WAIT_MS * UINT64_C(1000);
+    /* An atomic round waits until a peek would report one lock as stalled. If it has not, the locks keep changing. */
+    uint64_t patience_us = KW_PEEK_LOCK_WAIT_MS * UINT64_C(1000) * (round->is_atomic ? 2 : 1);
+    if (!round->patient_until_us) round->patient_until_us = now_us + patience_us;
     bool waits = now_us < round->patient_until_us;
     for (size_t i = 0; i < streams->count; i++) {
         struct stream *stream = &streams->each[i];
@@ -572,7 +574,9 @@ static enum kw_xread_step choose_atomic_step(struct kw_xread *streams, uint64_t 
     if (round->step == KW_XREAD_DELIVER) return round->views >= MAX_VIEWS ? KW_XREAD_TRANSACT : peek_again(streams);
     if (has_state(streams, UNAVAILABLE)) return KW_XREAD_OBSTRUCTED;
     if (has_state(streams, TO_PEEK)) return KW_XREAD_PEEK;
-    if (has_state(streams, LOCKED)) return retry_locked(streams, now_us) ? KW_XREAD_PAUSE : KW_XREAD_OBSTRUCTED;
+    if (has_state(streams, LOCKED) && retry_locked(streams, now_us)) return KW_XREAD_PAUSE;
+    /* A read does not show a lock's age, so that is left to the next round's peeks. */
+    if (has_state(streams, UNAVAILABLE)) return round->is_reading ? KW_XREAD_OBSTRUCTED : KW_XREAD_TRANSACT;
     if (!round->is_reading) return judge_view(streams);
     if (has_state(streams, TO_READ)) return KW_XREAD_READ;
     return round->is_settled ? KW_XREAD_END : peek_again(streams);

@@ -54,7 +54,8 @@ enum {
     STALL_US = 100 * 1000,             /* clients that make no progress for this long can be overtaken */
     SCAN_US = 5,                       /* between scans for timeouts, for each waiter */
     MAX_FAILED_POPS = 3,               /* before a pop locks the earlier keys */
-    OUTAGE_US = 1000 * 1000,           /* a shard that is unavailable for this long stays down; a failover is faster */
+    DOWN_US = 1000 * 1000,             /* a shard that is unreachable for this long stays down; a failover is faster */
+    STUCK_US = 5 * 1000 * 1000,        /* likewise for a key that is locked or migrating */
     KEEP_STREAMS_US = 5 * 1000 * 1000, /* a reader of many streams usually returns, and tracking costs a command each */
 };
 
@@ -126,9 +127,17 @@ static bool is_strict(const struct wait *wait) {
     return wait->client->plan.flags & KW_REQF_STRICT && !wait->is_degraded;
 }
 
-/* Returns true if something that began at `since_us` has lasted longer than a failover. 0 means that it is over. */
-static bool is_outage(const struct wait *wait, uint64_t since_us) {
-    return since_us && now_us(wait) - since_us >= MIN(OUTAGE_US, kw_request_timeout_us(wait->scheduler->worker) / 2);
+/*
+ * Returns true if a key that has been unavailable since `since_us` is likely to stay so. On a slow host, an ordinary
+ * lock can last as long as a failover, and must not cost a reader its atomicity.
+ */
+static bool is_outage(const struct wait *wait, const struct kw_tracked_key *key, uint64_t since_us) {
+    struct kw_worker *worker = wait->scheduler->worker;
+    const struct kw_node *node = kw_worker_owner(worker, key->slot);
+    const struct kw_tracked_keys_link *tracker = kw_tracked_keys_find_link(key->keys, key->tracker_id);
+    bool is_down = !node || node->failed || !tracker || tracker->overdue_peeks > 0;
+    uint64_t patience_us = MIN(is_down ? DOWN_US : STUCK_US, kw_request_timeout_us(worker) / 2);
+    return since_us && now_us(wait) - since_us >= patience_us;
 }
 
 /* Ignores all answers that have been requested so far. */
@@ -566,20 +575,13 @@ static void wait_for_elements(struct wait *wait, bool is_known) {
     if (is_known) wait->failed_pops = 0; /* a failed pop has discarded the answer for its key */
 }
 
-/* Returns since when the waiter's least responsive key has been without an answer, or 0. */
-static uint64_t awaited_us(const struct wait *wait) {
-    uint64_t oldest_us = 0;
-    for (size_t i = 0; i < wait->spec.source_count; i++) {
-        uint64_t since_us = wait->sources[i].key->awaited_us;
-        if (since_us && (!oldest_us || since_us < oldest_us)) oldest_us = since_us;
-    }
-    return oldest_us;
-}
-
 /* Returns false if a transaction on all keys might wait for a shard that the client can do without. */
 static bool has_all_shards(const struct wait *wait) {
-    uint64_t since_us = awaited_us(wait);
-    return !wait->may_degrade || !since_us || now_us(wait) - since_us < STALL_US / 2;
+    for (size_t i = 0; wait->may_degrade && i < wait->spec.source_count; i++) {
+        uint64_t since_us = wait->sources[i].key->awaited_us;
+        if (since_us && now_us(wait) - since_us >= STALL_US / 2) return false;
+    }
+    return true;
 }
 
 /* Returns true if a waiter that has peeked at its chosen key can pop from it now. */
@@ -646,7 +648,9 @@ static bool were_all_empty(struct wait *wait) {
 
 /* If the keys keep changing, a transaction on all of them ends the wait. */
 static void time_out_pop(struct wait *wait) {
-    bool gives_up = wait->may_degrade && is_outage(wait, awaited_us(wait));
+    bool gives_up = false;
+    for (size_t i = 0; wait->may_degrade && i < wait->spec.source_count; i++)
+        gives_up |= is_outage(wait, wait->sources[i].key, wait->sources[i].key->awaited_us);
     wait->failed = false;
     if (gives_up || were_all_empty(wait)) {
         finish_empty(wait);
@@ -694,7 +698,7 @@ static bool record_obstructions(const struct wait *wait) {
         }
         if (!key->obstructed_us) key->obstructed_us = wait->round.started_us;
         key->kept_until_us = now_us(wait) + KEEP_STREAMS_US; /* so that the client's next command need not wait */
-        is_lasting |= is_outage(wait, key->obstructed_us);
+        is_lasting |= is_outage(wait, key, key->obstructed_us);
     }
     return is_lasting;
 }
