@@ -171,10 +171,12 @@ static void batch_step(struct kw_transfer_sender *sender) {
 
 /* ---- steps */
 
-/* A pipeline of transactions can take any time, but 'request-timeout' limits each of them. */
-static bool awaits_transaction(const struct kw_session *session) {
+/* A pipeline of transactions or of strict commands can take any time, but 'request-timeout' limits each of them. */
+static bool awaits_long_pipeline(const struct kw_session *session) {
     const struct kw_request *req = session->pipeline.queue_head;
     if (!req || kw_watch_is_open(&session->pipeline)) return false; /* with a WATCH, it could add more forever */
+    if (session->pipeline.order.tail && session->pipeline.order.tail->order.is_clock_stopped)
+        return !kw_request_is_blocking(req);
     return req->order.txn || (req->is_async && kw_txn_scheduler_is_busy(session->worker));
 }
 
@@ -198,7 +200,7 @@ static bool move_sessions(struct kw_transfer_sender *sender) {
         }
         if ((session->subscribed && batch_is_open) || !kw_client_state_settle(session, &options)) {
             done = false;
-            if (awaits_transaction(session))
+            if (awaits_long_pipeline(session))
                 sender->deadline_us = MAX(sender->deadline_us, now_us + sender->handover->stall_us);
         } else if (session->subscribed) {
             batch_add(sender, session);
