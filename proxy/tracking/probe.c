@@ -66,7 +66,12 @@ static void send_probe(struct kw_session *session, struct probe *probe) {
     for (size_t i = 0; i < probe->reads.argc; i++) {
         if (!kw_args_contain(&probe->writes, probe->reads.argv[i])) kw_args_add(&command, &probe->reads.argv[i], 1);
     }
+    /* Its reply does not matter. If it were strict, a change of a key would repeat it in a batch, which tracks nothing.
+     */
+    bool had_opted_out = session->pipeline.opts_out_of_order;
+    session->pipeline.opts_out_of_order = true;
     if (command.argc > 1) send_exists(session, &command);
+    session->pipeline.opts_out_of_order = had_opted_out;
     kw_args_deinit(&command);
     kw_args_deinit(&probe->reads);
     kw_args_deinit(&probe->writes);
