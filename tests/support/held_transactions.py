@@ -5,6 +5,9 @@ The tests stop a transaction at a known step. A frozen replica holds it after a 
 must be replicated before the next one. CLIENT PAUSE holds it before a step. A shard that Keyway fails over stops waiting
 for that replica after a second. Most tests therefore deny the metadata service CLUSTER FAILOVER, which leaves the shards to
 Redis Cluster, and promote replicas themselves.
+
+A strict client's plain MULTI is a queued batch, which has other steps. So the client of a held transaction opts out, while
+the clients that meet its locks keep the default.
 """
 
 import harness
@@ -29,6 +32,12 @@ def send(client, commands):
     """Sends a pipeline, and returns a function that reads the reply to its last command."""
     client.send(b"".join(encode(*command) for command in commands))
     return lambda: client.read_n(len(commands))[-1]
+
+
+def opt_out(client):
+    """Lets the client's MULTIs take the steps that scripts and watched transactions take."""
+    client.ok("KEYWAY", "CONSISTENCY", "PER-SLOT")
+    return client
 
 
 def error_replies(node):
@@ -158,7 +167,7 @@ class FaultTest(harness.ProxyTest):
         primary("CLIENT", "KILL", "TYPE", "replica")
 
     def hold_before_commit(self, commands):
-        client = self.coordinator_client()
+        client = opt_out(self.coordinator_client())
         self.home("CLIENT", "PAUSE", NEVER_MS, "WRITE")
         self.addCleanup(self.home, "CLIENT", "UNPAUSE")
         send(client, commands)
@@ -166,7 +175,7 @@ class FaultTest(harness.ProxyTest):
 
     def hold_after_commit(self, commands, client=None, prepare=lambda: None):
         """Holds a transaction until thaw(self.home). Returns a function that reads its reply."""
-        client = client or self.client()
+        client = opt_out(client or self.client())
         for _ in range(10):
             prepare()
             self.freeze(self.home)

@@ -75,7 +75,15 @@ class ContentionTest(FaultTest):
         return replies
 
 
-class SharedKey(ContentionTest):
+class MergedMultiTest(ContentionTest):
+    """For the tests of how plain MULTIs merge and overtake. Only per-slot ones do: a strict client's are queued batches."""
+
+    @classmethod
+    def ready_proxy(cls, **directives):
+        return super().ready_proxy(consistency="per-slot", **directives)
+
+
+class SharedKey(MergedMultiTest):
     @classmethod
     def ready_proxy(cls, **directives):
         return super().ready_proxy(**{"workers": 3, **directives})
@@ -187,7 +195,7 @@ class SharedKey(ContentionTest):
         self.c.ok("FLUSHALL")
 
 
-class Overload(ContentionTest):
+class Overload(MergedMultiTest):
     def write(self, count, shard):
         tags = self.user(PARTICIPANT), self.user(shard)
         return multi(*[("DEL", *["%s:%d" % (tag, i) for i in range(count // 2)]) for tag in tags])
@@ -290,7 +298,7 @@ class Overload(ContentionTest):
         held()
 
 
-class Batches(ContentionTest):
+class Batches(MergedMultiTest):
     def pair(self, *shards):
         return multi(*[("INCR", self.user(shard)) for shard in shards])
 
@@ -520,7 +528,7 @@ class DistantReplica(FaultTest):
         wait_until(lambda: not any(has_locks(self.cluster.primary_of(shard)) for shard in (HOME, PARTICIPANT)), 30, "its locks to be gone")
 
 
-class OneConnection(ContentionTest):
+class OneConnection(MergedMultiTest):
     def hold(self, *commands):
         """Sends a transfer, which is held after its commit point, and then the commands. Returns the client."""
         client = self.client()

@@ -5,7 +5,7 @@ import collections
 import pytest
 
 from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, multi, to_argv
-from harness import wait_until
+from harness import ReplyError, wait_until
 
 FILL = """
 for first = ARGV[1], ARGV[2], 1000 do
@@ -134,8 +134,11 @@ class WithModule(LimitsTest):
         self.assertEqual(self.run_steps(multi("INCRBY a 0", "INCRBY b 0")), [5, 5])
         node("SETRANGE", "{b}ballast", 100 << 20, "x")
         node("CONFIG", "SET", "maxmemory", int(int(node.info("memory")["used_memory"]) * 1.08))
-        wait_until(lambda: self.run_steps(multi("INCRBY a 0", "INCRBY b 0")) != [5, 5], 10, "the module to notice the limit")
-        self.assertRejected([multi("INCR a", "INCR b"), multi("INCR b", "INCR a"), [("EVAL", TRANSFER, 2, "a", "b", 1)]], "CROSSSLOT", "maxmemory")
+        wait_until(lambda: isinstance(self.c("EVAL", TRANSFER, 2, "a", "b", 0), ReplyError), 10, "the module to notice the limit")
+        self.assertRejected([[("EVAL", TRANSFER, 2, "a", "b", 1)]], "CROSSSLOT", "maxmemory")
+        self.assertEqual(self.run_steps(multi("INCRBY a 0", "INCRBY b 0")), [5, 5])  # a batch keeps its locks in memory
+        self.configure(self.proxy, "consistency", "per-slot")
+        self.assertRejected([multi("INCR a", "INCR b"), multi("INCR b", "INCR a")], "CROSSSLOT", "maxmemory")
         self.assertReadsWork()
         self.assertEqual(self.run_steps(multi("INCR b", "INCR f")), [6, 1])
 

@@ -8,7 +8,7 @@ import pytest
 
 from crowded_node import ADMITTED, crowd_node
 from harness import wait_until
-from held_transactions import HOME, PARTICIPANT, FaultTest, blocked_clients, multi
+from held_transactions import HOME, PARTICIPANT, FaultTest, blocked_clients, multi, opt_out
 
 SERIAL = itertools.count(1)
 JOBS = [b"job%d" % n for n in range(8)]
@@ -111,6 +111,7 @@ class MergedWaiters(FaultTest):
     @pytest.mark.core
     @pytest.mark.long
     def test_requests_that_remove_no_job_stay_merged(self):
+        opt_out(self.c)  # a strict client's MULTIs are queued batches
         for form in (as_multi, as_script):
             self.assertEqual(self.deliver(form, [("LPUSH", QUEUE, JOB), ("EXPIRE", QUEUE, 600)], POP), len(JOBS))
             self.assertEqual(self.deliver(form, [("XADD", QUEUE, "MAXLEN", "~", 1000, "*", "job", JOB)], READ_GROUP, backlog=200), len(JOBS))
