@@ -88,6 +88,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
     kw_pop_waiters_on_loop(after_sleep);
     kw_module_families_on_loop(after_sleep);
     (void)kw_server_catalog_load(); /* each step reports a failure */
+    if (!after_sleep) kw_part_server_before_sleep(context);
 }
 
 static void forget_copies(void) {

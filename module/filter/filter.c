@@ -226,6 +226,7 @@ static void note_message(rm_command *command, enum kw_filter_command_kind kind) 
 /* The module's own calls are never rejected or rewritten, but they can write. */
 static KW_INLINE enum verdict read_name(struct kw_filter_request *r) {
     r->name = kw_argument(r->command, 0);
+    if (kw_part_server_may_have_woken) kw_part_server_before_command(r->command);
     if (!kw_server_call_is_running) return PASS;
     (void)note_writes(r);
     note_message(r->command, kind_of(r->name));

@@ -100,8 +100,11 @@ static bool touch_writes(struct kw_part_node *node, struct kw_queued_part *part)
     return may_have_waiters;
 }
 
-/* Returns true if the last entry has run. */
-static bool run_stage(struct kw_part_node *node, struct kw_queued_part *part) {
+/*
+ * Returns true if the part can finish. The server serves a woken client right after a step, but other commands can run
+ * first after a timer. The keys must then stay locked for one more stage, or such a command could take the element.
+ */
+static bool run_stage(struct kw_part_node *node, struct kw_queued_part *part, bool is_in_step) {
     KW_MODULE_ASSERT(!node->running);
     if (part->outcome.len == 0) start_outcome(part);
     struct kw_text record = kw_text_of(part->value), entries = kw_text_from(record, part->next_offset);
@@ -124,7 +127,7 @@ static bool run_stage(struct kw_part_node *node, struct kw_queued_part *part) {
         part->next_offset = record.len - entries.len;
     }
     node->running = NULL;
-    return is_complete;
+    return is_complete && (is_in_step || !has_woken);
 }
 
 /* ---- Parts */
@@ -192,7 +195,7 @@ static bool must_wait_for_slot(struct kw_part_node *node, const struct kw_queued
 
 static void start(struct kw_part_node *node, struct kw_queued_part *part, uint64_t attempt) {
     part->attempt = attempt;
-    if (!part->has_scripts && run_stage(node, part)) {
+    if (!part->has_scripts && run_stage(node, part, true)) {
         finish(node, part, true);
         return;
     }
@@ -229,7 +232,7 @@ static void continue_part(struct kw_part_node *node, struct kw_queued_part *part
         kw_part_reply_wake_with_status(node, part, KW_BATCH_UNAVAILABLE);
         return;
     }
-    bool is_complete = run_stage(node, part);
+    bool is_complete = run_stage(node, part, false);
     if (node->is_outdated) {
         kw_part_store_on_new_term(node, node->is_primary);
     } else if (is_complete) {

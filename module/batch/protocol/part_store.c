@@ -253,7 +253,7 @@ static bool evict_if_written(struct kw_text key, bool is_written, const void *se
  */
 void kw_part_store_on_eviction(struct kw_part_node *node, struct kw_text key) {
     struct kw_queued_part *part = find_by_key(node, key);
-    if (!part || part->is_evicted) return;
+    if (!part || part->is_evicted || !kw_part_node_writes(part)) return;
     if (part->state.kind == KW_PART_UNREAD) {
         forget(node, part);
         return;

@@ -41,7 +41,9 @@
 enum { INLINE_AGES_SIZE = 1024 };
 
 static struct kw_part_node *const node = &kw_part_index_node;
-static bool has_stage_timer, has_await_timer;
+static bool has_stage_timer, has_await_timer, are_stages_due;
+
+bool kw_part_server_may_have_woken;
 
 /* The running command, timer or event. */
 static struct {
@@ -270,7 +272,7 @@ static bool set_user(rm_string *name) {
 
 static void arm_stage_timer(void *data);
 
-static void on_stage_timer(rm_context *context, void *data KW_UNUSED) {
+static void run_stages(rm_context *context) {
     kw_stable_slots_require();
     if (!begin(context)) {
         rm.EventLoopAddOneShot(arm_stage_timer, NULL);
@@ -282,6 +284,38 @@ static void on_stage_timer(rm_context *context, void *data KW_UNUSED) {
     kw_stall_may_have_written = true;
     kw_part_execution_run_stages(node);
     end();
+}
+
+/*
+ * Redis 7.0 crashes if a pause begins after a push has woken a client, and before it has served that client. Its own
+ * timer can begin one at a shutdown, and so can the fence. Stages therefore run after both, just before it sleeps.
+ */
+static void on_stage_timer(rm_context *context, void *data KW_UNUSED) {
+    bool is_redis_7_0 = !rm.CommandFilterGetClientId;
+    if (is_redis_7_0)
+        are_stages_due = true;
+    else
+        run_stages(context);
+}
+
+void kw_part_server_before_sleep(rm_context *context) {
+    if (!are_stages_due) return;
+    are_stages_due = false;
+    run_stages(context);
+    kw_part_server_may_have_woken = !TAILQ_EMPTY(&node->staged);
+}
+
+static bool is_written_by_part(struct kw_text key) {
+    return kw_part_index_has_key(kw_key_slot(key), key, false, false);
+}
+
+/* A connection that was blocked can still begin a pause after that. The proxies then block the woken clients again. */
+void kw_part_server_before_command(rm_command *command) {
+    if (!kw_argument_is(command, 0, "client") || !kw_argument_is(command, 1, "pause")) return;
+    bool was_calling = kw_server_call_is_running;
+    kw_server_call_is_running = true;
+    (void)kw_pending_commands_unblock_all(kw_context, is_written_by_part);
+    kw_server_call_is_running = was_calling;
 }
 
 static void arm_stage_timer(void *data KW_UNUSED) {
@@ -439,6 +473,7 @@ int kw_part_server_age_command(rm_context *context, rm_string **argv, int argc) 
 /* ---- Events */
 
 void kw_part_server_on_loop(rm_context *context) {
+    kw_part_server_may_have_woken = false;
     if (!kw_part_store_needs_refresh(node) || kw_context_is_replica() || !begin(context)) return;
     if (kw_server_catalog_load()) kw_part_store_refresh(node);
     end();

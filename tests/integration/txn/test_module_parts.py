@@ -314,6 +314,12 @@ class Stages(PartTest):
         self.c.ok("SCRIPT", "FLUSH")
         self.assertEqual(self.c(*part.step(APPLY)), applied(2, b":1\r\n", b"-NOSCRIPT no\r\n", b":1\r\n", b":3\r\n"))
 
+    def test_a_command_after_the_last_stage_does_not_take_the_element(self):
+        waiter = self.block("BLPOP", "q", 0)
+        part = self.prepare(("EVAL", "return redis.call('LPUSH', KEYS[1], 'job')", 1, "q"), key="q")
+        self.assertEqual(self.c.pipeline([part.step(APPLY), ("LPOP", "q")]), [applied(2, b":1\r\n"), None])
+        self.assertEqual(waiter.read(), [b"q", b"job"])
+
     def test_a_pause_between_stages_leaves_the_part_committed(self):
         waiter, client = self.block("BLPOP", "q", 0), self.connect()
         waiter.send(encode("CLIENT", "PAUSE", 60_000, "WRITE"))  # runs as soon as it has been served
