@@ -46,10 +46,10 @@ bool one_in(unsigned odds) {
     return odds > 0 && below(odds) == 0;
 }
 
-void check(bool holds, const char *what) {
-    if (holds) return;
+void report_violation(const char *what) {
     print_error("Seed %" PRIu64 " has a violation: %s\n", sim.seed, what);
     fail();
+    abort(); /* not reached */
 }
 
 /* The long delays are those after which a part stalls, is recovered, or has lost its tombstone. */

@@ -38,7 +38,10 @@ static struct actor *add_actor(int client, int operation) {
 }
 
 static void release_client(struct actor *actor) {
-    if (actor->client >= 0) post(CLIENT_STARTS, 1 + below(one_in(8) ? 400 * MS : 2 * MS), actor->client, NULL);
+    if (actor->client < 0) return;
+    /* Otherwise, one stalled part would use up most operations of a seed. */
+    bool backs_off = sim.stall_odds && sim.operations[actor->operation].outcome == ABORTED;
+    post(CLIENT_STARTS, 1 + below(backs_off || one_in(8) ? 600 * MS : 2 * MS), actor->client, NULL);
     actor->client = -1;
 }
 

@@ -275,7 +275,6 @@ static enum kw_part_presence load(struct kw_text key, rm_string **value) {
 static void store_state(struct kw_text key, const char state[KW_PART_STATE_SIZE]) {
     rm_string *value = NULL;
     check(load(key, &value) == KW_PART_FOUND, "a node has changed a missing key");
-    if (!value) return;
     memcpy(value->bytes, state, KW_PART_STATE_SIZE);
     write_stored(key, value);
     release(value);
@@ -401,8 +400,8 @@ static void hold_reply(struct shard *shard, struct message *message) {
     shard->held = message;
 
     bool is_takeover = message->bytes[0] == KW_BATCH_TAKEN && message->call.verb == KW_BATCH_RESOLVE;
-    if (sim.has_faults && needs_all && one_in(is_takeover && sim.ambush_odds ? 2 : sim.ambush_odds))
-        post(SHARD_FAILS, below(one_in(2) ? 100 : 2 * MS), (int)(shard - shards), NULL);
+    if (sim.has_faults && (needs_all || is_takeover) && one_in(is_takeover ? 2 : sim.ambush_odds))
+        post(SHARD_FAILS, below(is_takeover || one_in(2) ? 100 : 2 * MS), (int)(shard - shards), NULL);
 }
 
 static void end_command(void) {

@@ -77,9 +77,13 @@ extern struct simulation {
 /* test_batch_sim.c */
 unsigned below(unsigned limit);
 bool one_in(unsigned odds); /* never for 0 */
-void check(bool holds, const char *what);
+_Noreturn void report_violation(const char *what);
 void post(enum event_kind kind, uint64_t delay_us, int target, struct message *message);
 uint64_t network_delay_us(void);
+
+static inline void check(bool holds, const char *what) {
+    if (!holds) report_violation(what);
+}
 
 static inline int shard_of(int key) {
     return key % SHARDS;
