@@ -17,6 +17,7 @@ PER_CPU, RATE, MS, TRIPS = "per CPU second", "per second", "ms", "round trips"
 NODE_COMMANDS, NODE_MB, TOTAL_MB = "node commands", "MB on one node", "MB in all"
 KEYS = 100000
 IOREDIS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "consistency_ioredis.js")
+BULLMQ = os.path.join(os.path.dirname(IOREDIS), "bullmq.js")
 
 
 @dataclasses.dataclass
@@ -103,6 +104,38 @@ def ioredis(side: Side) -> Figures:
         calls = process.stdout.readline()
     assert calls, "the ioredis client has failed"
     return {PER_CPU: int(calls) * figures[PER_CPU], RATE: int(calls) * figures[RATE]}
+
+
+# ---- Scripts next to other clients' batches
+
+
+def bullmq(side: Side) -> Figures:
+    jobs = 3000
+    harness.ensure_node_packages()
+    with timed(side) as figures:
+        subprocess.run(["node", BULLMQ, str(side.endpoints[0].port), str(jobs), "0", "{bull}"], check=True, capture_output=True)
+    return {PER_CPU: jobs * figures[PER_CPU], RATE: jobs * figures[RATE]}
+
+
+TRANSFER = "redis.call('DECR',KEYS[1])return(redis.call('INCR',KEYS[2]))"  # the generator splits a command at its spaces
+transfers = generated("command", *commands(f"EVAL {TRANSFER} 2 from:__rand__ to:__rand__"))
+
+
+def beside_batches(load: Load) -> Load:
+    """Other clients send 300 MSETs of 10 keys per second. The scripts share slots with those keys, but no key."""
+
+    def run(side: Side) -> Figures:
+        targets = ["--targets", f"{harness.HOST}:{side.endpoints[-1].port}"]
+        argv = generator.command(targets, ["--workload", "mset10", "--connections", 10, "--rate", 300, "--seconds", 600, "--size", 16])
+        with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as writers:
+            try:
+                figures = load(side)
+                assert writers.poll() is None, "the writers have failed"
+                return figures
+            finally:
+                writers.kill()
+
+    return run
 
 
 # ---- Large requests
