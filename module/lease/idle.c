@@ -7,6 +7,7 @@
  */
 #include "module/lease/idle.h"
 
+#include "base/batch_wire.h"
 #include "base/safety_times.h"
 #include "module/server/argument.h"
 #include "module/server/clock.h"
@@ -39,9 +40,17 @@ void kw_idle_on_event(uint64_t event) {
     if (!is_routine) kw_idle_interrupt();
 }
 
+/* The proxies look for the batches of dead proxies several times per second. The other steps are real work. */
+static bool is_batch_sweep(rm_command *command) {
+    if (rm.CommandFilterArgsCount(command) != 2) return false;
+    struct kw_text step = kw_argument(command, 1);
+    return step.len == KW_STEP_FIELDS * sizeof(uint64_t) && kw_seal_wire_get(step.data, KW_STEP_VERB) == KW_BATCH_LIST;
+}
+
 static bool is_health_check(rm_command *command) {
     struct kw_text name = kw_argument(command, 0);
     if (kw_text_is(name, "ping")) return rm.CommandFilterArgsCount(command) == 1; /* an argument may be a mark */
+    if (kw_text_is(name, "kw.part_ro")) return is_batch_sweep(command);
 
     for (size_t i = 0; i < KW_ARRAY_LEN(health_checks); i++) {
         if (!kw_text_is(name, health_checks[i].name)) continue;
