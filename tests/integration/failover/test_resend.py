@@ -387,7 +387,10 @@ class Unconfirmed(Base):
 
 
 class Transactions(Base):
-    """A transaction on one shard has a mark. One on two shards has its home on the primary that fails."""
+    """A transaction on one shard has a mark. One on two shards has its home on the primary that fails.
+
+    That holds for per-slot clients. A strict client's MULTI is a queued batch, which aborts instead of being resent.
+    """
 
     PRIMARIES = 2
 
@@ -395,6 +398,7 @@ class Transactions(Base):
         super().setUp()
         wait_until(lambda: self.observer.pipeline(self.increment("ready", 1))[-1] == [1, 1], 30, "cross-slot writes to be enabled")
         self.give_record("EVAL", COUNT_BOTH, 2, *self.keys("record", 0))
+        self.observer.ok("CONFIG", "SET", "consistency", "per-slot")
 
     def keys(self, name, shard, n=1):
         """Returns a key on the primary that fails, and one in another slot of this shard."""
@@ -406,9 +410,7 @@ class Transactions(Base):
     def assert_counts(self, count, *args):
         self.assertEqual([int(value or 0) for value in self.observer("MGET", *self.keys(*args))], [count, count])
 
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_a_stalled_primary_dies(self):
+    def check_death_of_stalled_primary(self):
         scripts = [[("EVAL", COUNT_BOTH, 2, *self.keys("script", shard, 3 + shard))] for shard in (0, 1)]
         replies = self.stall_and_crash([self.increment("count", 0, 1), self.increment("count", 1, 2), *scripts])
         self.assertEqual(replies[:2], [[1, 1]] * 2)
@@ -417,7 +419,18 @@ class Transactions(Base):
             self.assertIn("it may have caused the failure", replies[2 + shard].text)
             self.assert_counts(1, "count", shard, 1 + shard)
             self.assert_counts(0, "script", shard, 3 + shard)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_stalled_primary_dies(self):
+        self.check_death_of_stalled_primary()
         self.assertEqual(self.counter("writes_resent"), 2)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_stalled_primary_dies_by_default(self):
+        self.observer.ok("CONFIG", "SET", "consistency", "default")
+        self.check_death_of_stalled_primary()
 
     def test_a_script_is_repeated_after_a_lost_host_if_it_has_a_record(self):
         cases = [(source, shard) for source in (COUNT_BOTH, COUNT_BOTH + " -- new") for shard in (0, 1)]
