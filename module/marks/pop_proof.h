@@ -11,7 +11,7 @@ void kw_pop_proof_on_message(const struct kw_streamed *message);
 /* Takes the key of a command in whose form a replica gets a pop, or a delivery to a consumer group. */
 void kw_pop_proof_on_pop(struct kw_text key);
 /*
- * Call it when the primary's stream has ended for good, because this node is promoted. It withdraws the mark of each
+ * Call it when the primary's stream has ended, because this node is promoted. It withdraws the mark of each
  * waiter that has certainly taken nothing (mark_table.h), and forgets all of them.
  */
 void kw_pop_proof_conclude(void);
