@@ -103,7 +103,7 @@ static void check_slot(int slot) {
     (void)has_slot(slot, false);
 }
 
-static enum kw_batch_refusal check_key(const struct kw_part_use *use) {
+static enum kw_batch_refusal check_key(const struct kw_part_use *use, bool may_change KW_UNUSED) {
     return use->key.len == 0 ? KW_REFUSAL_LOCKED : 0;
 }
 

@@ -88,6 +88,7 @@ struct kw_part_use {
     struct kw_text key;
     int slot;
     bool writes;
+    bool is_in_first_command; /* of its part, so no blocked client can be served before it */
     uint64_t since_ms;
 };
 
@@ -105,7 +106,8 @@ struct kw_part_server {
     /* Returns true if the server would reject a command that needs memory. The slot is local. */
     bool (*is_out_of_memory)(int slot);
     /* Returns what another feature has against the use of a local key, or 0. */
-    enum kw_batch_refusal (*check_key)(const struct kw_part_use *use);
+    /* `may_change` means that another entry or part can write the key first. */
+    enum kw_batch_refusal (*check_key)(const struct kw_part_use *use, bool may_change);
     void (*reserve)(int slot, uint64_t since_ms, uint64_t ttl_ms); /* see kw_reservation_set() */
     void (*on_lock)(int slot);
     /* Keeps reads of the scope from being confirmed before the running step is. */

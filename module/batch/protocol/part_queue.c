@@ -170,11 +170,16 @@ bool kw_part_queue_collect(struct kw_part_node *node, struct kw_queued_part *par
     struct kw_text entries = kw_part_node_body(part);
     struct kw_part_entry entry;
     uint32_t position = 0;
+    bool is_first = true;
     while (position < MAX_POSITION && kw_part_record_read_entry(&entries, &entry)) {
         if (entry.flags & KW_ENTRY_SOURCE) continue;
         struct kw_part_keys keys;
         bool is_supported = kw_part_record_find_keys(&commands, &entry, &keys);
-        struct kw_part_use use = {.entry = &entry, .writes = keys.are_written, .since_ms = part->header.since_ms};
+        is_first &= position == 0 || entry.flags & KW_ENTRY_JOINED;
+        struct kw_part_use use = {.entry = &entry,
+                                  .writes = keys.are_written,
+                                  .is_in_first_command = is_first,
+                                  .since_ms = part->header.since_ms};
         if (!is_supported && visit)
             visit(&use, &keys, &(struct kw_part_lock){.position = position & MAX_POSITION}, data);
         while (kw_part_record_next_key(&keys, &use.key)) {

@@ -124,22 +124,23 @@ static bool is_locked_by_transaction(const struct kw_part_use *use) {
 }
 
 /*
- * The filter holds a removal back only while the key has an element for a client in a proxy. An earlier entry or part
- * can still push one, so here it is enough that such a client waits.
+ * The filter holds a removal back only while the key has an element for a client in a proxy. If an earlier entry or
+ * part can still push one, it is enough that such a client waits.
  */
-static bool may_remove_awaited_element(const struct kw_part_use *use) {
+static bool may_remove_awaited_element(const struct kw_part_use *use, bool may_change) {
     const struct kw_part_entry *entry = use->entry;
     if (kw_rejoin_grace_is_active && kw_rejoin_grace_holds_entry(entry->name, use->key)) return true;
-    if (!kw_module_wait_queue_exists(use->key)) return false;
+    if (!(may_change ? kw_module_wait_queue_exists(use->key) : kw_module_wait_queue_owes_element(use->key)))
+        return false;
     return !kw_module_wait_queue_is_harmless(entry->name, kw_part_record_argument(entry, 1));
 }
 
-static enum kw_batch_refusal check_key(const struct kw_part_use *use) {
+static enum kw_batch_refusal check_key(const struct kw_part_use *use, bool may_change) {
     if (kw_stable_slots_is_exporting(use->slot)) return KW_REFUSAL_MOVING;
     bool may_publish = use->entry->is_script && use->writes && !kw_key_is_in_slot_database(use->key);
     if (may_publish && kw_subscribers_may_hold() && kw_subscribers_hold(use->slot, false)) return KW_REFUSAL_MOVING;
     if (kw_module_families_block(use->key, false)) return KW_REFUSAL_FAMILIES;
-    if (use->writes && may_remove_awaited_element(use)) return KW_REFUSAL_AWAITED;
+    if (use->writes && may_remove_awaited_element(use, may_change)) return KW_REFUSAL_AWAITED;
     if (kw_server_pause_has_postponed() || kw_reservation_blocks(use->slot, use->since_ms)) return KW_REFUSAL_LOCKED;
     if (is_locked_by_transaction(use)) return KW_REFUSAL_LOCKED;
     return kw_step_server_flush_admits(current.context, use->key, use->since_ms) ? 0 : KW_REFUSAL_LOCKED;

@@ -112,6 +112,11 @@ class OneWorker(BatchTest):
         replies = self.c.pipeline([("MULTI",), ("RPUSH", "a", "early"), ("SET", "b", 1), ("LPOP", "a"), ("RPUSH", "a", "late"), ("EXEC",)])
         self.assertEqual((replies[-1], worker.read()), ([1, b"OK", b"early", 1], [b"a", b"late"]))
 
+    def test_queues_with_blocked_clients_can_be_deleted(self):
+        worker = self.block("BLPOP", "a", "b", 0)
+        self.assertEqual(self.c.pipeline([("DEL", "a", "b", "c"), ("UNLINK", "a", "b"), ("RPUSH", "b", "job")]), [0, 0, 1])
+        self.assertEqual(worker.read(), [b"b", b"job"])
+
     def test_stream_ids_are_resolved_with_the_earlier_commands(self):
         """On one server, no response can come between the request and the XREAD of one pipeline."""
         responder = self.block("XREAD", "BLOCK", 0, "STREAMS", "a", "$")

@@ -283,7 +283,9 @@ class OtherLocks(PartTest):
     def test_a_removal_is_refused_while_a_client_waits_in_a_proxy(self):
         self.c.ok("KW.QUEUE", "JOIN", 1, 1, "q")
         self.assertEqual(self.run_at_once(("LPUSH", "q", 1), ("LTRIM", "q", 1, 0), ("EXPIRE", "q", 9)), refusal("a", 1))
+        self.assertEqual(self.run_at_once(("DEL", "q")), applied(1, b":0\r\n"))
         self.prepare(("LPUSH", "q", 1))
+        self.assertEqual(self.run_at_once(("DEL", "q")), refusal("a", 0))
         self.assertEqual(self.c("KW.QUEUE", "PEEK", 1, "q")[3], 1)
 
     def test_a_client_that_would_push_to_a_locked_key_is_unblocked(self):

@@ -242,7 +242,7 @@ static bool is_out_of_memory(int slot KW_UNUSED) {
     return sim.has_faults && one_in(100);
 }
 
-static enum kw_batch_refusal check_key(const struct kw_part_use *use KW_UNUSED) {
+static enum kw_batch_refusal check_key(const struct kw_part_use *use KW_UNUSED, bool may_change KW_UNUSED) {
     return sim.has_faults && one_in(60) ? KW_REFUSAL_LOCKED : 0;
 }
 
