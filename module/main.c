@@ -213,6 +213,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
         break;
     case RM_EVENT_LOADING: on_loading(phase); break;
     case RM_EVENT_FLUSH:
+        kw_filter_on_flush();
         kw_step_server_on_flush();
         kw_part_server_on_flush();
         kw_internal_keys_clear();

@@ -100,7 +100,7 @@ static bool setslot_conflicts(struct kw_filter_request *r) {
 
 static bool flush_conflicts(struct kw_filter_request *r) {
     if (r->multi) r->multi->needs_node = true;
-    reserve(r, KW_NO_SLOT);
+    if (r->multi || node_has_locks()) reserve(r, KW_NO_SLOT);
     return node_has_locks();
 }
 

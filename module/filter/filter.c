@@ -187,6 +187,10 @@ static void apply(const struct kw_filter_effects *e) {
     if (e->runs_queued_function) may_have_queued_function = false;
 }
 
+void kw_filter_on_flush(void) {
+    kw_reservation_set(KW_NO_SLOT, ADMIN_PRIORITY, 0);
+}
+
 void kw_filter_settle(void) {
     if (!deferred.exists) return;
     deferred.exists = false;

@@ -567,8 +567,8 @@ class Commands(ModuleTest):
         wait_until(lambda: self.enter(51, 0, 7) == b"OK")
 
     def test_administrative_commands_reserve(self):
-        self.assertEqual(self.reserved_after(("FLUSHALL",), 2, 9), b"RESERVED")
-        self.assertEqual(self.reserved_after(("FLUSHDB",), 0, 9), b"OK")
+        wait_until(lambda: self.enter(2, 0, 9) == b"OK")
+        self.assertEqual(self.reserved_after(("FLUSHALL",), 2, 9), b"OK")  # it has not had to wait
         lock(self.c, self.a)
         for command in (("FLUSHALL",), ("CLUSTER", "SETSLOT", self.slot, "MIGRATING", "x"), ("MIGRATE", "h", 1, self.b, 0, 1)):
             wait_until(lambda: self.enter(2, 0, self.slot) == b"OK")
