@@ -91,6 +91,13 @@ static void fail(struct kw_request *part) {
     kw_order_queue_schedule_pass(part->pipeline);
 }
 
+/* An obstacle that lasts must cost a pipeline one timeout, not one for each command. The part has its error. */
+static void share_timeout(const struct kw_order_step *step, struct kw_request *part) {
+    if (!step->has_waited || !kw_order_outage_follows_timeout(part)) return;
+    kw_order_outage_note_timeout(part->pipeline);
+    fail(part);
+}
+
 static void wait_for_node(const struct kw_order_step *step, struct kw_request *part) {
     struct kw_worker *worker = part->pipeline->worker;
     struct kw_node *node = kw_request_node(worker, part);
@@ -101,10 +108,10 @@ static void wait_for_node(const struct kw_order_step *step, struct kw_request *p
     kw_batch_members_blame(part);
     if (kw_routing_is_open(&worker->routes, part->plan.slot)) {
         kw_request_reply_error(worker, part, KW_STILL_MIGRATING, part->plan.slot);
+        share_timeout(step, part);
     } else if (step->has_waited && kw_request_expiry_in_queue(part, link)) {
         kw_request_expiry_explain(worker, part);
-        kw_order_outage_note_timeout(part->pipeline);
-        fail(part);
+        share_timeout(step, part);
     } else if (!link || node->failures > 0) {
         kw_order_loss_note_missing_node(step->req);
     }
@@ -125,6 +132,7 @@ static void wait_for_batches(const struct kw_order_step *step) {
                            "TRYAGAIN A command with keys in several slots needs a cluster that is attached to the "
                            "metadata service, and this proxy has not found one within 'request-timeout'. The command "
                            "did not run. Run `keyway-cli status`.");
+    share_timeout(step, first);
 }
 
 /* ---- Choosing the batch */

@@ -6,6 +6,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/retry.h"
+#include "proxy/order/strict.h"
 
 enum { RETRY_GRACE_US = 100 * 1000, STALL_US = 1000 * 1000 };
 
@@ -13,7 +14,14 @@ static bool has_waited(const struct kw_request *req, uint64_t now_us, uint64_t d
     return now_us - req->start_us >= duration_us;
 }
 
+/* The part that holds up an atomic command times out for all, so that the error has its reason. */
+static bool waits_for_other_part(const struct kw_request *req) {
+    const struct kw_request *cause = kw_order_strict_is_part(req) ? req->parent->group->cause : NULL;
+    return cause && cause != req && (cause->state == KW_REQ_PARKED || kw_request_has_link(cause));
+}
+
 bool kw_order_deadline_applies(const struct kw_request *req) {
+    if (waits_for_other_part(req)) return false;
     return req->state == KW_REQ_PARKED && !req->is_async && !req->order.txn && !req->order.is_clock_stopped;
 }
 

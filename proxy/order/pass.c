@@ -213,6 +213,7 @@ static bool follows_relaxed_read(const struct kw_order_tables *tables, const str
 static void fail_parts(struct kw_request *first, const struct kw_request *last) {
     for (struct kw_request *part = first; part != last->order.next; part = part->order.next) {
         if (part->state != KW_REQ_PARKED || part->order.must_fail) continue;
+        if (part->parent->group->cause == part) part->parent->group->cause = NULL;
         kw_order_loss_drop_reply(part);
         kw_request_reply_error(part->pipeline->worker, part,
                                "TRYAGAIN Another shard could not serve its keys. The command did not run.");
@@ -254,14 +255,17 @@ static bool choose_batch(struct kw_order_pass *pass, struct kw_order_step *step)
     return kw_order_batch_is_wanted(req, step->previous != NULL);
 }
 
-/* The requests of the step have not joined a batch. Their timeouts run unless an earlier member holds them back. */
+/*
+ * The requests of the step have not joined a batch. The timeout of a split command runs unless an earlier member holds
+ * it back. Any other request takes the ordinary path in the next pass, which must still see that it has waited.
+ */
 static void hold_unbatched(struct kw_order_pass *pass, const struct kw_order_step *step) {
     struct kw_order_tables *tables = &pass->pipeline->worker->order;
     for (struct kw_request *req = step->req; req != step->last->order.next; req = req->order.next) {
         req->order.hold = step->previous ? KW_HOLD_STRICT : KW_HOLD_BACKOFF;
         if (step->previous && !req->order.is_in_doubt)
             kw_order_deadline_stop_clock(req);
-        else
+        else if (req->parent)
             kw_order_deadline_restart_clock(req);
         if (req->order.txn)
             note_txn(tables, req, false);

@@ -43,7 +43,8 @@ static void repeat(struct kw_request *req) {
     req->reply_type = 0;
     req->order.has_reply = false;
     kw_order_queue_park(req, 0);
-    if (req->order.prev && !req->order.is_in_doubt) kw_order_deadline_stop_clock(req); /* it has waited for others */
+    bool has_waited_for_others = kw_request_root(req) != kw_request_root(req->pipeline->order.head);
+    if (has_waited_for_others && !req->order.is_in_doubt) kw_order_deadline_stop_clock(req);
 }
 
 /* Takes the times from `first` and from all reads after it. */

@@ -28,14 +28,14 @@ enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
 enum { WHY_MAX = 400 };
 
 static struct kw_request *failed_part(const struct kw_request_group *group) {
-    struct kw_request *failed = group->cause && group->cause->reply_type == '-' ? group->cause : NULL;
+    struct kw_request *cause = group->cause && group->cause->reply_type == '-' ? group->cause : NULL, *failed = NULL;
     for (uint32_t i = 0; i < group->part_count; i++) {
         struct kw_request *part = group->parts[i];
         if (part->reply_type != '-') continue;
         if (kw_request_has_error(part, "INDOUBT")) return part; /* it outranks any rejection: something may have run */
-        if (!failed) failed = part;
+        if (!failed || (failed->order.must_fail && !part->order.must_fail)) failed = part; /* that one has followed */
     }
-    return failed;
+    return cause ? cause : failed;
 }
 
 /* Returns true if any part of a write has run. */

@@ -50,9 +50,25 @@ static void reply_unavailable(struct kw_worker *worker, struct kw_request *req) 
     }
 }
 
+/* The first part of an atomic command that fails speaks for all, and an outage says more than a lock. */
+static bool reply_outage_of_any_part(struct kw_worker *worker, struct kw_request *req) {
+    struct kw_request_group *group = kw_order_strict_is_part(req) ? req->parent->group : NULL;
+    if (!group || group->pending < group->part_count) return false;
+    group->cause = req;
+    struct kw_str error = {0};
+    for (uint32_t i = 0; i < group->part_count && error.len == 0; i++) {
+        const struct kw_request *part = group->parts[i];
+        if (!part->group) (void)kw_node_outage_explain(worker, kw_request_node(worker, part), part->plan.slot, &error);
+    }
+    bool is_down = error.len > 0;
+    if (is_down) kw_request_reply_text(worker, req, error.data, error.len);
+    kw_str_deinit(&error);
+    return is_down;
+}
+
 /* Returns true after setting an error about a missing primary or missing replicas. */
 static bool reply_missing_nodes(struct kw_worker *worker, struct kw_request *req) {
-    if (kw_route_reply_outage(worker, req)) return true;
+    if (reply_outage_of_any_part(worker, req) || kw_route_reply_outage(worker, req)) return true;
     return req->plan.flags & KW_REQF_DURABLE && kw_durable_reply_noreplicas(worker, req);
 }
 

@@ -38,7 +38,6 @@ def random_commands(rng, keys):
 class BatchTest(ComparisonTest):
     def setUp(self):
         super().setUp()
-        self.c.ok("DEL", "a", "b", "c")  # waits until the flush has released the nodes
         self.c.pipeline([("GET", "missing")] * 300)  # the proxy reads few commands at once until it knows their replies' size
 
     def batches(self):
@@ -112,6 +111,12 @@ class OneWorker(BatchTest):
         replies = self.c.pipeline([("MULTI",), ("RPUSH", "a", "early"), ("SET", "b", 1), ("LPOP", "a"), ("RPUSH", "a", "late"), ("EXEC",)])
         self.assertEqual((replies[-1], worker.read()), ([1, b"OK", b"early", 1], [b"a", b"late"]))
 
+    def test_flush_leaves_no_obstacle(self):
+        before = self.proxy.info()["batches_aborted"]
+        for flush in ("FLUSHALL", "FLUSHDB"):
+            self.assertNoErrors([self.c(flush), self.c("MSET", "a", 1, "b", 1, "c", 1)])
+        self.assertEqual(self.proxy.info()["batches_aborted"], before)
+
     def test_queues_with_blocked_clients_can_be_deleted(self):
         worker = self.block("BLPOP", "a", "b", 0)
         self.assertEqual(self.c.pipeline([("DEL", "a", "b", "c"), ("UNLINK", "a", "b"), ("RPUSH", "b", "job")]), [0, 0, 1])
@@ -156,6 +161,18 @@ class OneWorker(BatchTest):
         finally:
             node.thaw()
         self.assertEqual(self.c.read_n(3), [1, 1, 1])
+
+    @pytest.mark.long
+    def test_frozen_shard_costs_pipelined_writes_one_timeout(self):
+        self.configure(self.proxy, "request-timeout", 1000)
+        node = self.node_of("b")
+        node.freeze()
+        try:
+            replies = self.c.pipeline([("SET", key, 1) for key in "abc" * 300])  # 300 timeouts would outlast the test
+        finally:
+            node.thaw()
+        self.assertTrue(all(isinstance(reply, ReplyError) for reply in replies[1::3]))
+        self.assertEqual(replies[0::3] + replies[2::3], [b"OK"] * 600)
 
 
 class CompetingWorkers(BatchTest):
