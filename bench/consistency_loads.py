@@ -182,7 +182,7 @@ def peak_memory(name: str) -> Load:
 
     def load(side: Side) -> Figures:
         keys, value = [f"page:{number}" for number in range(500)], b"v" * 100000
-        pids = [side.endpoints[0].pid, *(node.proc.pid for node in side.primaries)]
+        pids = [side.endpoints[0].pid, *(node.proc.pid for node in side.primaries if node.proc)]
         with side.connect() as client:
             for key in keys:
                 client.ok("SET", key, value)
