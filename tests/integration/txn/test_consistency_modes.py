@@ -254,10 +254,12 @@ class Strict(ModeTest):
         )  # fmt: skip
 
     def test_one_slot_stays_pipelined(self):
-        node = self.node_of("a")
-        before = node.calls("kw.bundle")
+        def round_trips():
+            return sum(map(self.node_of("a").calls, ("kw.bundle", "kw.prepare")))
+
+        before = round_trips()
         self.assertEqual(self.c.pipeline([("INCR", "a")] * 1000), list(range(1, 1001)))
-        self.assertIn(node.calls("kw.bundle") - before, range(10, 50))
+        self.assertIn(round_trips() - before, range(1, 50))
 
     def test_awaited_commands_cost_nothing_more(self):
         node = self.node_of("a")
