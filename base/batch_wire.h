@@ -8,7 +8,8 @@
  *   KW.PART_RO step              AWAIT, LIST, and the steps of a read-only part; a pause does not postpone it
  *   KW.AGE scopes                returns four bytes for each scope: for how many microseconds it has been unchanged
  *
- * The first four return a bulk string: one byte with the status, followed by that status's payload.
+ * The first four return a bulk string: one byte with the status, followed by that status's payload. The large
+ * reply of a read-only part is an array of bulk strings instead, which are the pieces of that one.
  */
 #pragma once
 

@@ -80,6 +80,7 @@ typedef void rm_timer_fn(rm_context *context, void *data);
 typedef void rm_info_fn(rm_info_context *info, int for_crash_report);
 
 enum { RM_OK, RM_ERROR };
+enum { RM_POSTPONED_LENGTH = -1 };
 enum { RM_NODE_ID_LEN = 40 }; /* also that of a replication ID */
 enum {
     RM_IN_SCRIPT = 1 << 0,
@@ -157,6 +158,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, ReplyWithStringBuffer, rm_context *, const char *, size_t)                                                  \
     X(int, ReplyWithLongLong, rm_context *, long long)                                                                 \
     X(int, ReplyWithArray, rm_context *, long)                                                                         \
+    X(void, ReplySetArrayLength, rm_context *, long)                                                                   \
     X(int, ReplyWithMap, rm_context *, long)                                                                           \
     X(int, ReplyWithSet, rm_context *, long)                                                                           \
     X(int, ReplyWithNull, rm_context *)                                                                                \

@@ -18,11 +18,22 @@ struct forget {
 
 /* ---- Replies */
 
+/* Moves the strings of an array together, at the start of its text. */
+static struct kw_arg join_pieces(char *text, struct kw_resp_reader *reader) {
+    size_t len = 0;
+    for (size_t count = kw_resp_take_array(reader); count > 0; count--) {
+        struct kw_arg piece = kw_resp_take_string(reader);
+        memmove(text + 1 + len, piece.data, piece.len); /* the type byte stays */
+        len += piece.len;
+    }
+    return (struct kw_arg){text + 1, len};
+}
+
 struct kw_batch_reply kw_batch_transport_parse_reply(char *text, size_t len) {
     struct kw_batch_reply reply = {.text = text, .len = len, .status = KW_BATCH_UNAVAILABLE};
-    if (!text || text[0] != '$') return reply;
+    if (!text || (text[0] != '$' && text[0] != '*')) return reply;
     struct kw_resp_reader reader = kw_resp_reader_over(text, len);
-    struct kw_arg bytes = kw_resp_take_string(&reader);
+    struct kw_arg bytes = text[0] == '$' ? kw_resp_take_string(&reader) : join_pieces(text, &reader);
     if (bytes.len == 0) return reply;
     reply.status = (uint8_t)bytes.data[0];
     reply.payload = (struct kw_arg){bytes.data + 1, bytes.len - 1};

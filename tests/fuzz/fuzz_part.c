@@ -211,6 +211,7 @@ static const struct kw_part_server server = {
     .set_user = set_user,
     .schedule_stages = schedule_stages,
     .reply = reply,
+    .reply_piece = read_text,
     .block = block,
     .wake = wake,
 };

@@ -19,7 +19,7 @@
 
 #define SKIPPED_SCRIPT "-ERR The script was not run, because two nodes have failed while it was pending.\r\n"
 
-enum { KEPT_REPLIES_SIZE = 16 * 1024, RECOVERED_REPLIES_SIZE = 8 << 20 };
+enum { KEPT_REPLIES_SIZE = 16 * 1024, RECOVERED_REPLIES_SIZE = 8 << 20, PIECE_SIZE = 256 * 1024 };
 enum { ATTEMPT_SIZE = 8, LENGTH_SIZE = 4 };
 
 /* ---- Entries */
@@ -38,11 +38,16 @@ static bool read_command(struct kw_text *entries, struct kw_part_entry *entry) {
     return false;
 }
 
+static void put_attempt(const struct kw_queued_part *part) {
+    kw_seal_wire_put(part->outcome.data + part->header.size + 1, 0, part->attempt);
+}
+
 /* The replies of the entries that an earlier primary has run are lost. */
 static void start_outcome(struct kw_queued_part *part) {
     struct kw_text record = kw_text_of(part->value), entries = kw_part_node_body(part);
     kw_part_reply_append(&part->outcome, (struct kw_text){record.data, part->header.size});
     *kw_part_reply_extend(&part->outcome, 1 + ATTEMPT_SIZE) = KW_BATCH_APPLIED;
+    put_attempt(part);
 
     struct kw_part_entry entry;
     for (uint32_t i = 0; i < part->state.progress && read_command(&entries, &entry); i++) add_reply(part, KW_TEXT(""));
@@ -101,6 +106,17 @@ static bool touch_writes(struct kw_part_node *node, struct kw_queued_part *part)
 }
 
 /*
+ * A read-only part without scripts ends in its first stage, and leaves no marker. So its replies can leave as they
+ * grow, and a large MGET does not need their memory twice.
+ */
+static void send_piece(struct kw_part_node *node, struct kw_queued_part *part) {
+    size_t size = part->outcome.len - part->header.size;
+    if (size < PIECE_SIZE) return;
+    node->server->reply_piece((struct kw_text){part->outcome.data + part->header.size, size});
+    part->outcome.len = part->header.size;
+}
+
+/*
  * Returns true if the part can finish. The server serves a woken client right after a step, but other commands can run
  * first after a timer. The keys must then stay locked for one more stage, or such a command could take the element.
  */
@@ -115,11 +131,13 @@ static bool run_stage(struct kw_part_node *node, struct kw_queued_part *part, bo
     part->has_loaded_sources = false; /* SCRIPT FLUSH can run between two stages */
     node->running = part;
     while (read_command(&entries, &entry)) {
-        bool needs_new_time = entry.flags & KW_ENTRY_NEW_TIME && part->is_locked && part->state.progress > first;
+        bool needs_new_time =
+            entry.is_script && entry.flags & KW_ENTRY_NEW_TIME && part->is_locked && part->state.progress > first;
         if (node->is_outdated || ((has_woken || needs_new_time) && !(entry.flags & KW_ENTRY_JOINED))) {
             is_complete = false;
             break;
         }
+        if (is_in_step && !kw_part_node_writes(part)) send_piece(node, part);
         bool may_wake = touch_writes(node, part) && part->is_locked;
         run_entry(node, part, &entry);
         if (may_wake && !has_woken) has_woken = serves_waiter(node, &entry);
@@ -147,10 +165,10 @@ static size_t marker_size(const struct kw_queued_part *part) {
 
 /* The reply is sent last, so that the record's memory is free by the time that the server copies it. */
 static void finish(struct kw_part_node *node, struct kw_queued_part *part, bool is_in_step) {
-    size_t size = marker_size(part);
+    size_t size = kw_part_node_writes(part) ? marker_size(part) : 0;
+    if (size > 0) put_attempt(part); /* another one may have run the earlier stages */
     struct kw_part_buffer outcome = part->outcome;
     part->outcome = (struct kw_part_buffer){0};
-    kw_seal_wire_put(outcome.data + part->header.size + 1, 0, part->attempt);
     struct kw_text reply = {outcome.data + part->header.size, outcome.len - part->header.size};
 
     release_reservations(node, part);

@@ -137,6 +137,7 @@ struct kw_part_server {
 
     /* Each step either replies or blocks. The client that `block` returns must be woken once. */
     void (*reply)(struct kw_text reply);
+    void (*reply_piece)(struct kw_text piece); /* the start of the reply, or more of it; `reply` sends the rest */
     void *(*block)(bool awaits_turn);
     void (*wake)(void *client, struct kw_text reply);
 };

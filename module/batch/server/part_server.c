@@ -52,6 +52,7 @@ static struct {
     rm_user *user;       /* owned; only in a timer */
     bool is_serving[2];  /* a probe has shown that the cluster is up, for reads and for writes */
     int last_local_slot; /* of the last probe that has succeeded */
+    long pieces;         /* of the reply so far */
 } current;
 
 /* Returns false if the module cannot use keys now. Otherwise, call end(). */
@@ -343,6 +344,12 @@ static void on_await_timer(rm_context *context, void *data KW_UNUSED) {
 
 static void reply(struct kw_text text) {
     rm.ReplyWithStringBuffer(current.context, text.data, text.len);
+    if (current.pieces > 0) rm.ReplySetArrayLength(current.context, current.pieces + 1);
+}
+
+static void reply_piece(struct kw_text piece) {
+    if (current.pieces++ == 0) rm.ReplyWithArray(current.context, RM_POSTPONED_LENGTH);
+    rm.ReplyWithStringBuffer(current.context, piece.data, piece.len);
 }
 
 static int reply_when_woken(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
@@ -399,6 +406,7 @@ static const struct kw_part_server server = {
     .set_user = set_user,
     .schedule_stages = schedule_stages,
     .reply = reply,
+    .reply_piece = reply_piece,
     .block = block,
     .wake = wake,
 };

@@ -87,6 +87,14 @@ class OneWorker(BatchTest):
 
         wait_until(reads_without_batch, 30, "the keys to be older than a round trip")
 
+    def test_large_replies_of_locked_reads_arrive_whole(self):
+        """Reads of streams are never timed. A node sends the replies of a read-only part in pieces of about 256 KB."""
+        entries = {f"stream:{number}": [b"1-0", [b"field", str(number).encode() * 60000]] for number in range(60)}
+        for key, (entry_id, fields) in entries.items():
+            self.c.ok("XADD", key, entry_id, *fields)
+        with self.assertBatches(60):
+            self.assertEqual(self.c.pipeline([("XRANGE", key, "-", "+") for key in entries]), [[entry] for entry in entries.values()])
+
     def test_scripts_share_a_batch(self):
         self.warm_up(LIMITER)
         digest = self.c.ok("SCRIPT", "LOAD", LIMITER)
