@@ -38,7 +38,7 @@ import processes
 from capacity_systems import SATURATED, SETUP_SLOWDOWN, Keyway, Plain, Remote
 from capacity_workloads import MAIN, VARIANTS, WORKLOADS, Load
 
-BASELINE_COMMIT = "2a195489"
+BASELINE_COMMIT = "dd114b91"
 GROUPS = {"main": MAIN, "variants": VARIANTS, "all": WORKLOADS}
 EXTRA_SLOWDOWNS = (1, 2, 3)
 WARM_UP_SHARE = 1 / 3  # of the measured time
@@ -255,7 +255,7 @@ def parse(args):
     add("--shards", metavar="N,...", type=counts, default=report.SHARDS, help="Measure these cluster sizes (default: 1,3,6,12)")
     add("--workers", metavar="N", type=count, default=report.WORKERS, help="Run this many workers, in two proxies if N is even (default: 8)")
     add("--cores", type=float, default=1, help="Use about this many real cores. Lower it on a busy host (default: 1)")
-    add("--baseline", action="store_true", help="Also measure Keyway 0.1.0")
+    add("--baseline", action="store_true", help="Also measure Keyway 0.2.0")
     add("--save", metavar="FILE", nargs="?", type=Path, const=report.RESULTS,
         help="Replace the measured cells in this file, and keep the others (default: bench/capacity_results.json)")
     add("--write-docs", action="store_true", help="Regenerate the chart and the tables from bench/capacity_results.json, without measuring")

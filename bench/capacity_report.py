@@ -14,7 +14,7 @@ from goals import AT_LEAST, AT_MOST, PLAIN, Goal, verdict
 
 RESULTS = docs.REPO / "bench/capacity_results.json"
 BEGIN, END = "<!-- Written by ./dev bench capacity --write-docs -->\n", "<!-- End of the capacity results -->\n"
-CURRENT, BASELINE = "Keyway", "0.1.0"
+CURRENT, BASELINE = "Keyway", "0.2.0"
 SHARDS, WORKERS = (1, 3, 6, 12), 8
 
 # The table at the top of the README. Its readers do not know the benchmark, so each title says what the workload stands for.
@@ -28,7 +28,7 @@ README_ROWS = {
 
 # For the most SHARDS, and WORKERS.
 GOALS = [
-    Goal("transfers", "capacity", AT_LEAST, 1.3, of=BASELINE),
+    Goal("transfers", "capacity", AT_LEAST, 1.9, of=BASELINE),
     Goal("boards", "capacity", AT_LEAST, 1.3, of=BASELINE),
     Goal("transfers", "steps", AT_MOST, 1.5, of=PLAIN),
     Goal("boards", "steps", AT_MOST, 2.5, of=PLAIN),

@@ -201,4 +201,4 @@ class Keyway(Emulated):
             monitor.cmd("INFO", "commandstats", "replication")
         text = b"".join(monitor.read() for monitor in self.monitors)
         assert b"role:slave" not in text, "A shard has failed over, so the run is invalid. Repeat it on a quieter host."
-        return sum(map(int, re.findall(rb"(?i)cmdstat_kw\.step:calls=(\d+)", text)))
+        return sum(map(int, re.findall(rb"(?i)cmdstat_kw\.(?:step|prepare|part):calls=(\d+)", text)))
