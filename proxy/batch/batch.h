@@ -3,6 +3,7 @@
  * cluster/batch/coordinator.h which steps are sent. docs/internals/batches.md has the design. Worker thread only.
  *
  *   forming.h    adds requests to the batch that starts next
+ *   hold.h       delays that one for callers that are about to send
  *   record.h     turns the members into entries, and those into one record for each shard
  *   transport.h  sends a step, and waits for its reply and for the replicas
  *   members.h    gives the members their replies, or parks them again
@@ -17,6 +18,7 @@
 
 #include "base/str.h"
 #include "cluster/batch/coordinator.h"
+#include "proxy/batch/hold.h"
 #include "proxy/core/request.h"
 
 /* One command for one node. A transaction has several. */
@@ -91,6 +93,7 @@ struct kw_batch {
     bool is_closed;        /* it takes no more members, and starts without waiting for another batch */
     bool is_started;       /* the fields below are set */
     bool is_reported;      /* its members know that it has committed */
+    bool has_replied;      /* some have their replies */
     bool has_taken_part;   /* a node has reported that a recovery has taken over its part */
     bool is_due;           /* a step has ended since it was last driven */
     uint64_t *timed_slots; /* owned bit set, or NULL; those with a script that reads the time */
@@ -100,6 +103,7 @@ struct kw_batch {
     struct kw_batch_part *parts;             /* owned */
     uint32_t *by_part;                       /* owned; the indices of the entries, grouped by part */
     uint64_t since_ms, reserve_ms;           /* see KW_RECORD_SINCE_MS */
+    uint64_t prepare_us;                     /* how long the forming batches have had to wait for it, if at all */
     unsigned steps;                          /* that refer to it */
 };
 
@@ -107,6 +111,7 @@ struct kw_batch_scheduler {
     struct kw_worker *worker;
     TAILQ_HEAD(kw_batch_list, kw_batch) forming, started, away;
     struct kw_batch *preparing; /* the batch for which the forming ones wait, or NULL */
+    struct kw_batch_hold hold;
     STAILQ_HEAD(, kw_batch_step) ended_steps;
     STAILQ_HEAD(, kw_batch_guest) ended_guests;
     uint64_t hands_over_until_us;

@@ -193,6 +193,7 @@ bool kw_batch_forming_join(const struct kw_order_step *step) {
     for (struct kw_request *req = command.first; req != command.end; req = req->order.next) {
         kw_order_batch_add(req, batch);
         kw_batch_record_add(batch, req, req != command.first);
+        kw_batch_hold_note_join(&scheduler->hold, !TAILQ_EMPTY(&scheduler->started));
     }
     scheduler->is_due = true;
     return true;

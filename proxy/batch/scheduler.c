@@ -105,6 +105,16 @@ static void note_obstacle(struct kw_batch_step *step) {
     move_reply(&part->obstacle, &step->reply);
 }
 
+static void deliver(struct kw_batch *batch, const struct kw_batch_part *part) {
+    struct kw_batch_scheduler *scheduler = batch->scheduler;
+    size_t members = batch->has_replied ? 0 : batch->remaining;
+    /* The callers of a guest come back to its own worker. */
+    if (!batch->has_guests)
+        kw_batch_hold_note_replies(&scheduler->hold, members, batch->prepare_us, kw_worker_now_us(scheduler->worker));
+    batch->has_replied = true;
+    kw_batch_members_deliver(batch, part);
+}
+
 static void report_commit(struct kw_batch *batch) {
     struct kw_batch_scheduler *scheduler = batch->scheduler;
     batch->is_reported = true;
@@ -113,7 +123,7 @@ static void report_commit(struct kw_batch *batch) {
     note_commit(scheduler);
     kw_batch_members_commit(batch);
     for (size_t i = 0; i < batch->coordinator.part_count; i++) {
-        if (batch->parts[i].is_applied) kw_batch_members_deliver(batch, &batch->parts[i]);
+        if (batch->parts[i].is_applied) deliver(batch, &batch->parts[i]);
     }
 }
 
@@ -126,7 +136,7 @@ static void report(struct kw_batch_step *step) {
     if (step->reply.status == KW_BATCH_TAKEN) batch->has_taken_part = true;
     if (has_ended_part) {
         take_final_reply(part, &step->reply);
-        if (batch->is_reported) kw_batch_members_deliver(batch, part);
+        if (batch->is_reported) deliver(batch, part);
     } else if (has_replies(&step->reply) && !part->is_applied) {
         move_reply(&part->applied, &step->reply);
     } else if (step->call.phase == KW_PHASE_PREPARING) {
@@ -156,6 +166,7 @@ static void drive(struct kw_batch *batch) {
     for (struct kw_batch_call call; kw_batch_coordinator_next(coordinator, now_us, &call);)
         kw_batch_transport_send(batch, &call);
     if (batch == scheduler->preparing && coordinator->phase != KW_PHASE_PREPARING) {
+        batch->prepare_us = now_us - coordinator->start_us;
         scheduler->preparing = NULL;
         scheduler->is_due = true;
     }
@@ -216,14 +227,20 @@ static void start(struct kw_batch *batch) {
     drive(batch);
 }
 
+/* Returns when a forming batch may start. A closed one has no room for the members that a wait would bring. */
+static uint64_t earliest_start_us(struct kw_batch_scheduler *scheduler, const struct kw_batch *batch) {
+    if (batch->is_closed) return 0;
+    if (scheduler->preparing) return scheduler->preparing->coordinator.start_us + LONGEST_PREPARE_US;
+    return kw_batch_hold_check(&scheduler->hold, kw_worker_now_us(scheduler->worker));
+}
+
 void kw_batch_scheduler_start(struct kw_worker *worker) {
     struct kw_batch_scheduler *scheduler = worker->batches;
     if (!scheduler->is_due) return;
     scheduler->is_due = false;
     for (struct kw_batch *batch = TAILQ_FIRST(&scheduler->forming), *next; batch; batch = next) {
         next = TAILQ_NEXT(batch, entry);
-        const struct kw_batch *preparing = batch->is_closed ? NULL : scheduler->preparing;
-        uint64_t start_us = preparing ? preparing->coordinator.start_us + LONGEST_PREPARE_US : 0;
+        uint64_t start_us = earliest_start_us(scheduler, batch);
         if (start_us > kw_worker_now_us(worker)) {
             wake_at(scheduler, start_us);
             continue;
