@@ -15,6 +15,13 @@
 #define KW_NOTE_PREFETCHED_LIST 0xC0000002U
 /* The script has ended after at least that many uses. Only a coordinator that has sent a delay gets this. */
 #define KW_NOTE_USED_LIST 0xC0000003U
+/* The node has kept the script as a coroutine. The tag is its position. The reply is for the node's next hop. */
+#define KW_NOTE_COROUTINE 0xC0000004U
+/* From the coordinator. An operator has asked to end the script, so it fails at its next new call. */
+#define KW_NOTE_ABORTED 0xC0000005U
+
+/* In the position of an entry that is not a note, it means that the call has not run yet: see key_copy.c. */
+#define KW_PROMISE_BIT (1U << 31)
 
 #define KW_SCRIPT_OVERDUE_ERROR                                                                                        \
     "TIMEOUT The script was stopped because it kept switching between shards for longer than 'request-timeout'. "      \

@@ -43,6 +43,8 @@ SCRIPTS = {
     "alias": "local rcall = redis.call return rcall('ZINCRBY', KEYS[1], 1, 'p')",
     "undeclared": "return redis.call('ZINCRBY', KEYS[1] .. 'ranking', 1, 'p')",
     "transfer": "redis.call('BITFIELD', KEYS[1], 'INCRBY', 'i32', 768, -1) return redis.call('BITFIELD', KEYS[2], 'INCRBY', 'i32', 768, 1)",
+    "long-move": "for _ = 1, ARGV[1] do redis.call('XADD', KEYS[2], '*', 'id', redis.call('SPOP', KEYS[1])) end",
+    "long-inboxes": "for _, id in ipairs(redis.call('SMEMBERS', KEYS[1])) do redis.call('SET', 'inbox:' .. id, 'event', 'EX', 300) end",
     "snapshot": "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}",
 }
 
@@ -73,6 +75,9 @@ SMALL_ROWS = {
     "transfer-hot-shard": ("Transfer, hot slot pair on one shard", 64, "EVALSHA %(transfer)s 2 {a}__rand__ {d}__rand__"),
     "transfer-hot-shards": ("Transfer, hot slot pair on two shards", 64, "EVALSHA %(transfer)s 2 {a}__rand__ {b}__rand__"),
 }
+
+# ID, which also names the script: title. Neither loop can be prefetched.
+LONG_ROWS = {"long-move": "`SPOP` and `XADD` on two shards", "long-inboxes": "`SET EX` on computed keys"}
 
 
 class QueueRow(NamedTuple):
@@ -112,6 +117,7 @@ class System:
         if bin_dir is None:
             self.endpoint = measure.PlainServer(replicas=replicas).start()
             self.pids = {"proxy": [], "nodes": [self.endpoint.proc.pid]}
+            self.primaries = [self.endpoint]
         else:
             with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
                 cluster = measure.cluster(3, replicas, 60000, module=name == KEYWAY)
@@ -120,6 +126,7 @@ class System:
                 settings = {"workers": 1, "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
                 self.endpoint = harness.Proxy(None, settings)
             self.pids = {"proxy": [self.endpoint.pid], "nodes": [node.proc.pid for node in cluster.nodes[:3]]}
+            self.primaries = cluster.nodes[:3]
         self.port = self.endpoint.port
         with self.endpoint.client() as client:
             harness.wait_until(lambda: client("SMOVE", "{a}x", "{b}x", "x") == 0, 30, "%s to accept cross-slot writes" % name)
@@ -307,6 +314,40 @@ def run_small(run, rows):
     print_table("Small values", header, table)
 
 
+def count_commands(system):
+    """Returns the commands that the primaries have processed, including those of scripts and of the module."""
+    return sum(int(node.info("stats")["total_commands_processed"]) for node in system.primaries)
+
+
+def run_long(run, rows):
+    sizes = run.scaled(1500), run.scaled(6000)
+
+    def sample(system, case):
+        row, steps = case
+        system.flush()
+        try:
+            with system.endpoint.client(timeout=run.options.timeout) as client:
+                client.ok("SADD", "{a}members", *range(steps))
+                commands, began = count_commands(system), time.perf_counter()
+                reply = client("EVALSHA", system.digests[row], 2, "{a}members", "{b}stream", steps)
+                seconds = time.perf_counter() - began
+        except socket.timeout:
+            raise Failed("timed out", "no reply in %g s" % run.options.timeout)
+        if isinstance(reply, harness.ReplyError):
+            raise Failed("rejected", reply)
+        return {"seconds": seconds, "commands": (count_commands(system) - commands) / steps}
+
+    cases = list(itertools.product(rows, sizes))
+    run.measure(cases, sample)
+    for row, steps in cases:
+        title = "%s, %s steps" % (LONG_ROWS[row], number(steps))
+        run.check("%s: node commands per step" % title, run.median((row, steps), KEYWAY, "commands"), at_most=50, digits=0)
+        run.check("%s: seconds" % title, run.median((row, steps), KEYWAY, "seconds"), at_most=10)
+    table = [[LONG_ROWS[case[0]], number(case[1]), name, run.cell(case, name, "seconds", 2), run.cell(case, name, "commands")]
+             for case, name in itertools.product(cases, run.names)]
+    print_table("Long scripts", ["Loop", "Steps", "Server", "Seconds", "Node commands per step"], table)
+
+
 def run_program(program, system, action, amount, timeout):
     try:
         done = subprocess.run([*program, str(system.port), action, str(amount)], capture_output=True, text=True, timeout=timeout)
@@ -357,7 +398,7 @@ def run_queues(run, rows):
 
 
 # The queues run last, because they can leave the baseline with unfinished work.
-SECTIONS = [(run_sizes, SIZE_ROWS), (run_one_shard, SHARD_ROWS), (run_small, SMALL_ROWS), (run_queues, QUEUE_ROWS)]
+SECTIONS = [(run_sizes, SIZE_ROWS), (run_one_shard, SHARD_ROWS), (run_small, SMALL_ROWS), (run_long, LONG_ROWS), (run_queues, QUEUE_ROWS)]
 
 
 def parse(args):

@@ -26,8 +26,8 @@ cmake_minimum_required(VERSION 3.22)
 # Keywords, and the globals of Lua and the server. Minifying renames every other variable.
 set(reserved_names
   and break do else elseif end false for function if in local nil not or repeat return then true until while
-  _G ARGV KEYS assert bit cjson cmsgpack coroutine error getfenv ipairs load loadstring math next pairs pcall rawget rawset redis
-  select server setfenv setmetatable string struct table tonumber tostring type unpack xpcall)
+  _G ARGV KEYS assert bit cjson cmsgpack collectgarbage coroutine error gcinfo getfenv ipairs load loadstring math next os pairs pcall
+  rawget rawset redis select server setfenv setmetatable string struct table tonumber tostring type unpack xpcall)
 
 # Sets VARIABLE to the text of the file, with its --#include lines expanded.
 function(assemble variable path)

@@ -360,6 +360,7 @@ static bool load_library(struct restore *restore, const struct kw_str *code) {
     struct kw_arg first_line = {code->data, strcspn(code->data, "\r\n")};
     if (kw_arg_equals(first_line, "#!lua name=" KW_FAMILIES_LIBRARY)) return true; /* they come from the metadata */
     if (kw_arg_equals(first_line, "#!lua name=" KW_RESTORE_LIBRARY)) return true;
+    if (kw_starts_with(code->data, code->len, "#!lua name=" KW_RUNNER_PREFIX)) return true;
     for (size_t i = 0; i < restore->shards.count; i++) {
         struct kw_restore_sender *sender = &restore->destinations[i].sender;
         kw_resp_command(&sender->out, "FUNCTION LOAD REPLACE %.*s", KW_ARG(*code));

@@ -569,7 +569,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {"transactions list", "List the transactions that hold locks",
      .description = "Shows up to 10 locked keys per shard. ATTEMPTS counts those that a node did not survive. The "
                     "state is uncommitted, running, waiting (for another transaction's key) or parked. Only a "
-                    "parked transaction needs your decision.",
+                    "parked transaction or an endless script needs your decision.",
      .examples = "# Find a parked transaction\n"
                  "keyway-cli transactions list"},
 
@@ -579,9 +579,11 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .examples = "# Retry after adding memory to the node\n"
                  "keyway-cli transactions retry 1767225600500-866-N-4f1c.0.2a/0.1"},
 
-    {"transactions abort", "Drop the remaining writes of a parked transaction", .usage = "ID [--yes] [options]",
-     .description = "Shows which shards have applied their writes, asks for confirmation, and releases the locks. "
-                    "Applied writes are not undone.",
+    {"transactions abort", "Drop the remaining writes of a parked transaction, or end a script",
+     .usage = "ID [--yes] [options]",
+     .description =
+         "Shows which shards have applied their writes, asks for confirmation, and releases the locks. "
+         "Applied writes are not undone. A running script fails at its next call, and its client gets an error.",
      .examples = "# See what an abort would leave behind\n"
                  "keyway-cli transactions abort 1767225600500-866-N-4f1c.0.2a/0.1 --dry-run"},
 

@@ -1,7 +1,7 @@
 /*
- * `keyway-cli transactions`: lists the cross-slot transactions that hold locks, and retries or aborts a parked one. It
- * sends steps to the primaries (module/txn/locks/parking.c). They only record the decision, and the proxies' recovery
- * does the rest, with the usual replication.
+ * `keyway-cli transactions`: lists the cross-slot transactions that hold locks, and retries or aborts a parked one.
+ * It also ends a running script. It sends steps to the primaries (module/txn/locks/parking.c). They only record the
+ * decision, and the proxies' recovery does the rest, with the usual replication.
  */
 #include <stdio.h>
 #include <string.h>
@@ -358,6 +358,42 @@ static int abort_txn(struct kw_cli_context *cli, struct txn *txn) {
     return code;
 }
 
+/* The list has the record's program, but not the texts of its scripts. */
+static bool is_running_script(const struct txn *txn) {
+    struct kw_resp_reader record = kw_resp_reader_over(txn->record.data, txn->record.len);
+    (void)kw_resp_take_string(&record);
+    struct kw_arg program = kw_resp_take_string(&record);
+    if (txn->is_batch || txn->has_parked_slot) return false;
+    for (struct kw_resp_reader frames = kw_resp_reader_over(program.data, program.len); kw_resp_peek(&frames);) {
+        struct kw_arg frame = kw_resp_take_raw(&frames);
+        struct kw_resp_reader words = kw_resp_reader_over(frame.data, frame.len);
+        (void)kw_resp_take_array(&words);
+        struct kw_arg name = kw_resp_take_string(&words);
+        if (kw_arg_is(&name, "evalsha") || kw_arg_is(&name, "evalsha_ro")) return true;
+    }
+    return false;
+}
+
+/* The script's own coordinator ends it, so that no write remains without an earlier one, and the client gets an error.
+ */
+static int abort_script(struct kw_cli_context *cli, const struct txn *txn) {
+    kw_report_progress("Transaction %s is running a script. Aborting it undoes nothing: the script fails at its next "
+                       "call, and its writes until then remain. The other commands of a MULTI still run.",
+                       txn->id);
+    if (!cli->yes && !cli->dry_run && !kw_cli_change_confirm("Abort the script?")) return KW_EXIT_FAILED;
+    if (!kw_cli_change("abort the script of transaction %s", txn->id)) return KW_EXIT_OK;
+    if (!send_to_all(&cli->pool, "abort-script", txn->id) || wait_for_recovery(&cli->pool, txn->id, false) != FINISHED)
+        return KW_FAIL(KW_EXIT_FAILED,
+                       "The script has not ended yet, and its keys are still locked. It ends at its next "
+                       "switch between shards, unless a failover has lost the request. " CHECK_LIST
+                       ", and abort it again if it is still running.");
+    if (cli->json)
+        kw_cli_json_print(json_pack("{ss ss s[]}", "id", txn->id, "state", "aborted", "shards"));
+    else
+        (void)puts("The script has ended, and its keys are unlocked. Repair any keys that it has left inconsistent.");
+    return KW_EXIT_OK;
+}
+
 /* The argument is an ID, so the pool must not take it for the address of a node. */
 static int change(struct kw_cli_context *cli, int (*apply)(struct kw_cli_context *cli, struct txn *txn)) {
     const char *id = cli->args[0];
@@ -370,6 +406,8 @@ static int change(struct kw_cli_context *cli, int (*apply)(struct kw_cli_context
         kw_report_error("No changes were made, because the primaries of all shards must be available.");
     else if (txn == NULL)
         kw_report_error("No transaction with this ID holds a lock. It may have finished. " CHECK_LIST ".");
+    else if (apply == abort_txn && is_running_script(txn))
+        code = abort_script(cli, txn);
     else if (!txn->has_parked_slot || (apply == abort_txn && txn->is_committed && txn->has_other_slot))
         kw_report_error("The transaction is not parked. The proxies finish or park it when its shards are available.");
     else
@@ -396,7 +434,7 @@ static const struct kw_cli_option options[] = {KW_CLI_NODE_POOL_OPTIONS, KW_CLI_
 
 #define TAKES_ID                                                                                                       \
     .options = options, .check = check_id, .needs = KW_CLI_LOGIN, .min_args = 1, .max_args = 1,                        \
-    .missing_args = "Pass the ID of a parked transaction. " CHECK_LIST " to find it."
+    .missing_args = "Pass the ID of a transaction. " CHECK_LIST " to find it."
 
 static const struct kw_cli_command actions[] = {
     {"list", run_list, .bit = LIST},

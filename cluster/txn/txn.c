@@ -58,6 +58,7 @@ void kw_txn_free(struct kw_txn *txn) {
     kw_str_deinit(&txn->reply_bytes);
     kw_str_deinit(&txn->hops.copies);
     kw_str_deinit(&txn->hops.segments);
+    kw_str_deinit(&txn->hops.coroutines);
     kw_str_deinit(&txn->hops.entry_key);
     kw_str_deinit(&txn->reply);
     kw_free(txn->replies);
@@ -104,6 +105,7 @@ static void end_heartbeat(struct kw_txn *txn, enum kw_txn_outcome outcome, const
     kw_txn_step_free(txn->renewal);
     txn->renewal = NULL;
     if (outcome != KW_TXN_REPLIED || !kw_txn_outcome_delays_recovery(reply)) return;
+    if (kw_txn_outcome_requests_abort(reply)) txn->is_aborted = true;
     if (txn->time.now_us >= txn->crash.alone_until_us) return;
     uint64_t sent_us = txn->renew_us - KW_TXN_RENEW_US;
     txn->crash.alone_until_us = MAX(txn->crash.alone_until_us, sent_us + KW_TXN_HEARTBEAT_TIMEOUT_US);

@@ -244,7 +244,7 @@ static void emit_runtime(struct kw_script *script, struct kw_str *out) {
     struct kw_arg text = script->text;
     size_t body = kw_shebang_skip(text.data, text.len);
     unsigned flags = kw_script_get_facts(script)->flags;
-    bool needs_all_guards = flags & (KW_SCRIPT_RANDOM | KW_SCRIPT_COROUTINES | KW_SCRIPT_GLOBALS);
+    bool needs_all_guards = flags & (KW_SCRIPT_RANDOM | KW_SCRIPT_MEASURES | KW_SCRIPT_COROUTINES | KW_SCRIPT_GLOBALS);
     bool needs_own_api = flags & (KW_SCRIPT_CATCHES | KW_SCRIPT_SETS_MODE);
     const char *rest = kw_lua_embedded_append_until(out, kw_lua_txn_embedded, "PROXY_CODE()");
     kw_str_append_text(out, body ? "\n" : " ");

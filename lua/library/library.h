@@ -5,6 +5,7 @@
 #pragma once
 
 #include "base/arg.h"
+#include "lua/scripts/embedded.h"
 
 #define KW_LIBRARY_NAME "keyway"
 
@@ -17,7 +18,10 @@
 #define KW_FAMILIES_LIBRARY "keyway_families"
 #define KW_RESTORE_LIBRARY  "keyway_restore"
 
-/* Returns true for the names of those libraries. Thread-safe. */
+/* Returns true for the name of a runner (KW_RUNNER_PREFIX), or of one of its functions, in any case. Thread-safe. */
+bool kw_library_is_runner(struct kw_arg name);
+
+/* Returns true for the names of all those libraries. Thread-safe. */
 bool kw_library_is_internal(const char *name);
 
 /* Returns true if the library defines this function, ignoring case as Redis does. Thread-safe. */

@@ -25,7 +25,7 @@ bool kw_library_reserved_matches_name(struct kw_arg name) {
 }
 
 /* A server splits the first line like an inline command, so quotes can disguise the name. */
-static bool has_reserved_name(struct kw_arg code) {
+static bool has_name(struct kw_arg code, bool (*matches)(struct kw_arg name)) {
     static const char option[] = "name=";
     struct kw_arg line = kw_arg_cut(&code, '\n');
     char word[sizeof(option) + NAME_MAX_BYTES];
@@ -37,9 +37,7 @@ static bool has_reserved_name(struct kw_arg code) {
             continue;
         }
         size_t skip = sizeof(option) - 1;
-        if (kw_starts_with(word, len, option) &&
-            kw_library_reserved_matches_name((struct kw_arg){word + skip, len - skip}))
-            return true;
+        if (kw_starts_with(word, len, option) && matches((struct kw_arg){word + skip, len - skip})) return true;
         len = 0;
     }
     return false;
@@ -58,12 +56,13 @@ static bool mentions_reserved_name(struct kw_arg code) {
         size_t left = code.len - i - 1;
         const char *end = memchr(start, code.data[i], left < NAME_MAX_BYTES ? left : NAME_MAX_BYTES);
         if (end && kw_library_reserved_matches_name((struct kw_arg){start, (size_t)(end - start)})) return true;
+        if (kw_library_is_runner((struct kw_arg){start, left})) return true; /* which can be of any length */
     }
     return false;
 }
 
 bool kw_library_reserved_matches_code(struct kw_arg code) {
-    return has_reserved_name(code) || mentions_reserved_name(code);
+    return has_name(code, kw_library_reserved_matches_name) || mentions_reserved_name(code);
 }
 
 /* ---- Payloads */
@@ -129,7 +128,7 @@ static bool take_library(struct reader *reader, struct kw_str *code) {
     return !plain.failed;
 }
 
-enum kw_library_dump kw_library_reserved_filter_dump(struct kw_arg payload, struct kw_str *out) {
+static enum kw_library_dump filter_dump(struct kw_arg payload, bool (*omits)(struct kw_arg name), struct kw_str *out) {
     KW_ASSERT(out->len == 0);
     /* Data that is followed by its own checksum has a checksum of 0. */
     if (payload.len < VERSION_BYTES + CHECKSUM_BYTES || kw_rdb_crc64(0, payload.data, payload.len) != 0)
@@ -138,11 +137,11 @@ enum kw_library_dump kw_library_reserved_filter_dump(struct kw_arg payload, stru
     struct reader reader = {(const unsigned char *)payload.data, (const unsigned char *)version, false};
     enum kw_library_dump result = KW_LIBRARY_DUMP_VALID;
     struct kw_str code = {0};
-    while (reader.at < reader.end && result == KW_LIBRARY_DUMP_VALID) {
+    while (reader.at < reader.end && result != KW_LIBRARY_DUMP_CORRUPT) {
         const unsigned char *start = reader.at;
         if (!take_library(&reader, &code)) {
             result = KW_LIBRARY_DUMP_CORRUPT;
-        } else if (!has_reserved_name((struct kw_arg){code.data, code.len})) {
+        } else if (!has_name((struct kw_arg){code.data, code.len}, omits)) {
             if (mentions_reserved_name((struct kw_arg){code.data, code.len})) result = KW_LIBRARY_DUMP_RESERVED;
             kw_str_append(out, (const char *)start, (size_t)(reader.at - start));
         }
@@ -152,4 +151,12 @@ enum kw_library_dump kw_library_reserved_filter_dump(struct kw_arg payload, stru
     uint64_t checksum = kw_rdb_crc64(0, out->data, out->len);
     for (unsigned i = 0; i < CHECKSUM_BYTES; i++) kw_str_append(out, &(char){(char)(checksum >> 8 * i)}, 1);
     return result;
+}
+
+enum kw_library_dump kw_library_reserved_filter_dump(struct kw_arg payload, struct kw_str *out) {
+    return filter_dump(payload, kw_library_reserved_matches_name, out);
+}
+
+bool kw_library_reserved_omit_runners(struct kw_arg payload, struct kw_str *out) {
+    return filter_dump(payload, kw_library_is_runner, out) != KW_LIBRARY_DUMP_CORRUPT;
 }

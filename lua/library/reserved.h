@@ -22,3 +22,6 @@ enum kw_library_dump {
 
 /* Appends a payload of FUNCTION DUMP without Keyway's own libraries. `out` is meaningful only for a valid one. */
 enum kw_library_dump kw_library_reserved_filter_dump(struct kw_arg payload, struct kw_str *out);
+
+/* Appends a payload of FUNCTION DUMP without the runners. Returns false if it is corrupt. */
+bool kw_library_reserved_omit_runners(struct kw_arg payload, struct kw_str *out);

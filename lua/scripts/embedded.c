@@ -3,6 +3,7 @@
 #include "lua/scripts/embedded.h"
 
 #include <pthread.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "cluster/txn/program/program.h"
@@ -23,7 +24,10 @@ void kw_lua_embedded_append_state_library(struct kw_str *out, const char *librar
 
 /* ---- the scripts of a transaction's steps ---- */
 
-static struct kw_txn_script hop_script, read_script;
+enum { RUNNER_DIGEST_LEN = 12 };
+
+static struct kw_txn_script hop_script, read_script, runner;
+static char runner_name[sizeof(KW_RUNNER_PREFIX "hops_") + RUNNER_DIGEST_LEN];
 static pthread_once_t once = PTHREAD_ONCE_INIT;
 
 static void set_text(struct kw_txn_script *script, const char *text) {
@@ -31,7 +35,19 @@ static void set_text(struct kw_txn_script *script, const char *text) {
     kw_digest_sha1_hex(text, script->text.len, script->sha1);
 }
 
+/* The name has a digest of the code, so that the proxies of two releases do not replace each other's runner. */
+static void initialize_runner(void) {
+    kw_digest_sha1_hex(kw_lua_txn_runner, strlen(kw_lua_txn_runner), runner.sha1);
+    (void)snprintf(runner_name, sizeof(runner_name), KW_RUNNER_PREFIX "hops_%.*s", RUNNER_DIGEST_LEN, runner.sha1);
+    const char *rest = kw_lua_embedded_append_until(&runner.text, kw_lua_txn_runner, "PROXY_LIBRARY");
+    kw_str_append_text(&runner.text, runner_name);
+    rest = kw_lua_embedded_append_until(&runner.text, rest, "PROXY_FUNCTION");
+    kw_str_printf(&runner.text, "%s%s", runner_name, rest);
+    runner.function = runner_name;
+}
+
 static void initialize(void) {
+    initialize_runner();
     set_text(&hop_script, kw_lua_txn_hop);
     set_text(&read_script, kw_lua_txn_read);
 }
@@ -44,6 +60,11 @@ const struct kw_txn_script *kw_lua_embedded_hop_script(void) {
 const struct kw_txn_script *kw_lua_embedded_read_script(void) {
     pthread_once(&once, initialize);
     return &read_script;
+}
+
+const struct kw_txn_script *kw_lua_embedded_runner(void) {
+    pthread_once(&once, initialize);
+    return &runner;
 }
 
 /* ---- sections ---- */

@@ -14,6 +14,12 @@ struct kw_txn_script;
 /* The first line of every script that implements a client's command. */
 #define KW_DB_SCRIPT_MARK "--keyway\n"
 
+/*
+ * A runner is a library that runs the clients' code, and whose name starts with this. It is only a cache: a proxy loads
+ * it where a call misses it, so any shard may lack it. Clients do not see it (proxy/scripting/hidden_libraries.c).
+ */
+#define KW_RUNNER_PREFIX "keyway_run_"
+
 extern const char kw_lua_library[], kw_lua_acl_preamble[], kw_lua_acl_shadows[], kw_lua_node_guard[], kw_lua_seed[],
     kw_lua_own_error[], kw_lua_state_library[], kw_lua_subscriber_counts[], kw_lua_unused_keys[],
     kw_lua_keyspace_module[], kw_lua_keyspace_preamble[], kw_lua_keyspace_sort_command[];
@@ -31,7 +37,7 @@ extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_mig
     kw_lua_migration_touch[];
 extern const char kw_lua_migration_lock[], kw_lua_migration_forget[], kw_lua_migration_unlock[];
 extern const char kw_lua_migration_parts[], kw_lua_migration_send_part[], kw_lua_migration_small_keys[];
-extern const char kw_lua_txn_hop[], kw_lua_txn_read[], kw_lua_txn_embedded[];
+extern const char kw_lua_txn_hop[], kw_lua_txn_read[], kw_lua_txn_embedded[], kw_lua_txn_runner[];
 extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wrappers_function[],
     kw_lua_wrappers_no_function[];
 
@@ -52,6 +58,8 @@ void kw_lua_embedded_append_state_library(struct kw_str *out, const char *librar
 
 /* Returns the script that runs the client's scripts in any hop. It compiles them on every call. */
 const struct kw_txn_script *kw_lua_embedded_hop_script(void);
+/* Returns the function library that runs the hops of long scripts. */
+const struct kw_txn_script *kw_lua_embedded_runner(void);
 /* Returns the script that runs a read-only command across slots on nodes without the module. */
 const struct kw_txn_script *kw_lua_embedded_read_script(void);
 

@@ -63,6 +63,7 @@ lua_script(LINE restore/publish)
 
 lua_script(COMPACT txn/hop)
 lua_script(COMPACT txn/read)
+lua_script(COMPACT txn/runner)
 lua_script(LINE txn/embedded)
 
 lua_script(LINE wrappers/command)

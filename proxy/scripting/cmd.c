@@ -1,6 +1,6 @@
 /*
- * SCRIPT EXISTS, SHOW, KILL and DEBUG, and FUNCTION STATS and KILL. A shard that is running a long script does not
- * read from that script's connection, so KILL and STATS use separate ones.
+ * SCRIPT EXISTS, SHOW, KILL and DEBUG, and FUNCTION KILL. A shard that is running a long script does not
+ * read from that script's connection, so KILL uses a separate one.
  */
 #include <hiredis/hiredis.h>
 
@@ -129,8 +129,8 @@ static bool merge_unkillable(struct kw_worker *worker, struct kw_request *parent
     merge_kill(worker, parent);
     if (priority_of(parent) != NOT_BUSY) return true;
     kw_request_reply_error(worker, parent,
-                           "UNKILLABLE A cross-slot script has already written. It runs until it finishes or reaches "
-                           "'cross-slot-max-hops'.");
+                           "UNKILLABLE A cross-slot script has already written. To end it and keep its writes so far, "
+                           "run `keyway-cli transactions abort`.");
     return true;
 }
 
@@ -147,22 +147,4 @@ void kw_scripting_cmd_kill(struct kw_command_call *call) {
     } else {
         kw_handler_broadcast_same(call, &options);
     }
-}
-
-/* ---- FUNCTION STATS: from the shard that runs a script. The libraries are the same on all shards. */
-
-static int runs_script(const struct kw_request *part) {
-    char head[48];
-    size_t len = kw_outq_peek(&part->reply, head, sizeof(head));
-    return !kw_starts_with(head, len, "*4\r\n$14\r\nrunning_script\r\n$-1\r\n") &&
-           !kw_starts_with(head, len, "%2\r\n$14\r\nrunning_script\r\n_\r\n");
-}
-
-static bool merge_running(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
-    return reply_with_best(parent, runs_script);
-}
-
-void kw_scripting_cmd_function_stats(struct kw_command_call *call) {
-    struct kw_broadcast_options options = {.merge = merge_running, .admin = true};
-    kw_handler_broadcast_same(call, &options);
 }

@@ -16,6 +16,7 @@
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
 #include "cluster/redis_reply.h"
+#include "lua/library/library.h"
 #include "lua/library/reserved.h"
 #include "proxy/dispatch/admission.h"
 #include "proxy/request/fan_out.h"
@@ -125,8 +126,8 @@ static void start_flush(const struct kw_call *call, struct kw_str payload) {
 
 static bool reject(const struct kw_call *call) {
     return kw_admission_fail(call->session, call->cmd,
-                             "ERR The library and function names keyway_families, keyway_names, keyway_restore and "
-                             "keyway_users are reserved for Keyway");
+                             "ERR The library and function names keyway_families, keyway_names, keyway_restore, "
+                             "keyway_users and " KW_RUNNER_PREFIX "* are reserved for Keyway");
 }
 
 /* The nodes reject an invalid policy, and word the error for a corrupt payload. They get none that is unchecked. */

@@ -77,7 +77,6 @@ struct kw_settings {
     int resend_writes;
     int durable; /* an index into kw_durability_names */
     long long cross_slot_max_bytes;
-    long long cross_slot_max_hops;
     int family_learning; /* enum kw_learning */
     char *family_learning_deny;
     char *command_routing;
@@ -139,7 +138,6 @@ struct kw_limits {
     bool resend_writes;
     bool certificate_names_user;
     long long cross_slot_max_bytes;
-    size_t cross_slot_max_hops;
     int family_learning;        /* enum kw_learning */
     char *family_learning_deny; /* owned */
     char *command_routing;      /* owned */

@@ -106,11 +106,12 @@ class Bench(unittest.TestCase):
         self.assertEqual(again.stdout, done.stdout)
 
     def test_transactions(self):
-        rows = "shard-alias,transfer-tag,transfer-shards,laravel-empty"
+        rows = "shard-alias,transfer-tag,transfer-shards,long-move,laravel-empty"
         done = self.bench(RUN, "transactions", "--quick", "--seconds", "0.05", "--timeout", "60", "--only", rows)
         self.assertNothingLeft()
         self.assertEqual(done.stderr, "")
         self.assertRegex(done.stdout, r"\| Transfer, two shards: Redis CPU time relative to a hash tag \| ≤ 7 \| \d")
+        self.assertRegex(done.stdout, r"600 steps: node commands per step \| ≤ 50 \| \d+ \| met")
         self.assertRegex(done.stdout, r"\| Laravel, no backlog \| jobs/s \| \d")
 
     def test_contention(self):

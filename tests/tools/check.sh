@@ -34,7 +34,7 @@ case $1 in
         trap 'rm -rf "$assembled"' EXIT
         cmake -DLINT_DIR="$assembled" -P cmake/lua.cmake
         luacheck "$assembled" cluster/nodes/*.lua --quiet --std lua51 --max-line-length 150 \
-            --ignore '113/PROXY_.*' --read-globals redis KEYS ARGV bit cmsgpack struct
+            --ignore '113/PROXY_.*' --read-globals redis KEYS ARGV bit cmsgpack gcinfo struct
         ;;
     shell)
         require shellcheck

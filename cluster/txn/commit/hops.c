@@ -10,28 +10,9 @@
 #include "cluster/txn/commit/phase.h"
 #include "cluster/txn/state/reply.h"
 
-enum { NEW_KEYS_PER_HOP = 10 }; /* for 'cross-slot-max-hops', which must not stop a long loop that makes progress */
-
-static bool exceeds_hop_limit(const struct kw_txn *txn) {
-    const struct kw_txn_hops *hops = &txn->hops;
-    KW_ASSERT(hops->cursor < txn->program.command_count);
-    if (txn->options.max_hops == 0 || txn->program.commands[hops->cursor].kind != KW_TXN_SCRIPT) return false;
-    size_t new_keys = hops->segment_count - hops->revisits;
-    return hops->revisits + new_keys / NEW_KEYS_PER_HOP > txn->options.max_hops;
-}
-
 bool kw_txn_hops_try_stop(struct kw_txn *txn) {
-    static const char too_long[] = "The script switched between shards more often than 'cross-slot-max-hops' allows";
-    if (txn->killed && !txn->hops.has_written) {
-        kw_txn_reply_error(txn, "ERR ", "Script killed by user with SCRIPT KILL...");
-        return true;
-    }
-    txn->hops.is_stopping = exceeds_hop_limit(txn);
-    if (!txn->hops.is_stopping) return false;
-    /* A scheduler may have removed a job from its set, while the earlier push to a queue is still deferred. */
-    if (txn->hops.has_written && txn->hops.owes_writes) return false;
-    kw_txn_reply_error(txn, "ERR ", too_long);
-    if (txn->hops.has_written) txn->summary.fault = too_long;
+    if (!txn->killed || txn->hops.has_written) return false;
+    kw_txn_reply_error(txn, "ERR ", "Script killed by user with SCRIPT KILL...");
     return true;
 }
 

@@ -13,6 +13,7 @@
 #include "cluster/txn/commit/hops.h"
 #include "cluster/txn/commit/phase.h"
 #include "cluster/txn/state/reply.h"
+#include "cluster/txn/steps/segment.h"
 
 enum { TOKEN_WAIT_US = 200 * 1000 }; /* for an unavailable token, before the script runs without it */
 
@@ -37,6 +38,9 @@ void kw_txn_prepare_end_reading(struct kw_txn *txn) {
         kw_txn_phase_advance(txn, KW_PHASE_CHECKING_READS);
     } else if (txn->replied || kw_txn_hops_try_stop(txn)) {
         kw_txn_phase_advance(txn, KW_PHASE_FINISHED);
+    } else if (txn->attempt.can_lock && kw_txn_segment_is_long(txn)) {
+        txn->tries_reads = false; /* only a hop under locks can resume a script */
+        kw_txn_attempt_retry(txn);
     } else if (txn->attempt.can_lock && !kw_txn_attempt_prefers_reading(txn)) {
         kw_txn_attempt_retry(txn); /* it has found too many keys to watch */
     } else {

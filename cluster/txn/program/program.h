@@ -47,6 +47,7 @@ struct kw_txn_source {
 struct kw_txn_script {
     struct kw_str text;
     char sha1[KW_SHA1_HEX + 1];
+    const char *function; /* static; if not NULL, the text is a library, and this is its function */
 };
 
 enum { KW_TXN_USED_KEYS_MAX = 16 };

@@ -9,7 +9,7 @@
 struct kw_txn *kw_txn_state_new(struct kw_txn_program *program, const struct kw_txn_options *options,
                                 const struct kw_txn_time *time) {
     KW_ASSERT(options->cluster.shard_of && options->cluster.locking);
-    KW_ASSERT(options->hop_script && options->read_script);
+    KW_ASSERT(options->hop_script && options->read_script && options->runner);
     struct kw_txn *txn = kw_calloc(1, sizeof(*txn));
     txn->program = *program;
     *program = (struct kw_txn_program){0};
@@ -40,13 +40,23 @@ uint64_t kw_txn_state_random(struct kw_txn *txn) {
     return txn->random ^= txn->random << 17;
 }
 
+void kw_txn_state_clear_journal(struct kw_txn_hops *hops) {
+    hops->segment_count = hops->last_position = hops->slow_hops = hops->replays_until = 0;
+    hops->barren.hops = hops->barren.calls = 0;
+    kw_str_clear(&hops->segments);
+    /* The entries stay, because their shards may still have coroutines to free. */
+    struct kw_txn_coroutine *all = (void *)hops->coroutines.data;
+    for (size_t i = 0; i < hops->coroutines.len / sizeof(*all); i++)
+        all[i] = (struct kw_txn_coroutine){.shard = all[i].shard};
+}
+
 void kw_txn_state_rewind_hops(struct kw_txn_hops *hops) {
-    hops->cursor = hops->segment_count = hops->revisits = hops->count = 0;
+    hops->cursor = hops->count = 0;
     hops->at_home = true;
     hops->written_keys = 0;
     hops->kept = (struct kw_txn_kept){0};
     hops->kept_releases_home = false;
-    kw_str_clear(&hops->segments);
+    kw_txn_state_clear_journal(hops);
 }
 
 void kw_txn_state_drop_copy(struct kw_txn *txn) {

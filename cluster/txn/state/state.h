@@ -3,6 +3,7 @@
 
 #include <sys/param.h>
 
+#include "cluster/slot.h"
 #include "cluster/slot_set.h"
 #include "cluster/txn/state/types.h"
 
@@ -138,15 +139,28 @@ struct kw_txn_attempt {
     bool retry_after_release;
 };
 
+/* A shard's suspended run of a long script: see module/txn/hop/coroutine.c. The offsets are in `segments`. */
+struct kw_txn_coroutine {
+    unsigned shard;
+    size_t note_offset, note_len;  /* of what the shard's next hop gets; the length is 0 if that must replay */
+    size_t skipped, skipped_bytes; /* the first segments, which that hop does not need */
+};
+
 /* Progress through a program that runs in hops. */
 struct kw_txn_hops {
     size_t cursor;          /* the first unfinished command */
     unsigned count;         /* finished hops */
     struct kw_str segments; /* owned; journal of the command at `cursor`, as RESP strings */
     size_t segment_count;
-    size_t revisits;         /* of those, the hops that ended at a key that the command had already used */
-    struct kw_str entry_key; /* owned; where the next hop starts, unless `at_home` */
-    struct kw_str copies;    /* owned; the bulk strings that its locks have returned for the first hop */
+    size_t last_position; /* the highest that a call in those segments has */
+    size_t slow_hops;     /* the segments to which prefetching has made no difference */
+    struct {
+        size_t hops, calls;
+    } barren;                 /* the hops since the last prefetch, and the calls that they have replayed */
+    size_t replays_until;     /* a node has refused the runner, so the hops do without it until this many segments */
+    struct kw_str coroutines; /* owned; an array of struct kw_txn_coroutine */
+    struct kw_str entry_key;  /* owned; where the next hop starts, unless `at_home` */
+    struct kw_str copies;     /* owned; the bulk strings that its locks have returned for the first hop */
     size_t copies_count;
     struct kw_txn_copy *copy; /* owned; NULL unless the next hop waits for one */
     char nonce[KW_TXN_ID_SIZE];
@@ -156,7 +170,6 @@ struct kw_txn_hops {
     bool kept_releases_home; /* that reply's run has deleted the record */
     bool at_home, has_written, acquired, deadlocked;
     bool owes_writes;      /* the script, or a merged one before it, has deferred writes that have not run yet */
-    bool is_stopping;      /* it has exceeded `max_hops`, and continues only for those writes */
     bool used_copy;        /* the last hop has run a call on a copy */
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
     bool takes_lock;       /* the next hop locks `entry_key` itself, without ACQUIRING and CONFIRMING */
@@ -246,6 +259,7 @@ struct kw_txn {
     struct kw_str reply; /* owned; empty until it is known */
     bool replied;
     bool killed, abandoned; /* see kw_txn_kill() and kw_txn_abandon() */
+    bool is_aborted;        /* by `keyway-cli transactions abort` */
     bool is_outdated;       /* see kw_txn_withdraw() */
 };
 
@@ -255,6 +269,11 @@ static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
 
 static inline struct kw_arg kw_txn_entry_key(const struct kw_txn *txn) {
     return (struct kw_arg){txn->hops.entry_key.data, txn->hops.entry_key.len};
+}
+
+/* Returns the slot in which the next hop starts. */
+static inline unsigned kw_txn_entry_slot(const struct kw_txn *txn) {
+    return txn->hops.at_home ? txn->home_slot : kw_slot_of_key(txn->hops.entry_key.data, txn->hops.entry_key.len);
 }
 
 /* Returns true in the phases that run commands after the commit point. */
@@ -312,6 +331,9 @@ uint64_t kw_txn_state_random(struct kw_txn *txn);
 
 /* Returns to the program's first command, on the home shard. */
 void kw_txn_state_rewind_hops(struct kw_txn_hops *hops);
+
+/* Discards the journal of the command at `cursor`. */
+void kw_txn_state_clear_journal(struct kw_txn_hops *hops);
 
 /* Frees txn->hops.copy, if there is one. */
 void kw_txn_state_drop_copy(struct kw_txn *txn);

@@ -41,12 +41,11 @@ struct kw_txn_history {
 struct kw_txn_options {
     char name[KW_TXN_NAME_SIZE]; /* unique among all transactions of all proxies; no spaces */
     struct kw_txn_cluster cluster;
-    const struct kw_txn_script *hop_script, *read_script; /* borrowed; see lua/scripts/embedded.h */
+    const struct kw_txn_script *hop_script, *read_script, *runner; /* borrowed; see lua/scripts/embedded.h */
     struct kw_txn_history history;
     uint64_t timeout_us;   /* until the commit point, and then for each step */
     uint64_t waited_us;    /* the part of it that the request has already used */
     long long max_bytes;   /* size limit for a value that a command copies to another slot */
-    size_t max_hops;       /* hop limit per script; 0 means unlimited */
     uint16_t default_slot; /* home slot of a program without keys */
     unsigned token_levels; /* its token's prefix has this many parts less than the common prefix of its keys */
     bool takes_token;      /* its scripts are expected to lock undeclared keys */
@@ -61,6 +60,7 @@ struct kw_txn_options {
 
     bool expects_conflicts;       /* reading without locks is expected to fail, so it takes locks at once if it can */
     unsigned prefetch_delay_hops; /* before its script may prefetch a whole list */
+    unsigned replayed_hops;       /* before a script continues as a coroutine; 0 means KW_TXN_LONG_SCRIPT_HOPS */
 };
 
 enum kw_txn_call_kind {
@@ -101,7 +101,8 @@ struct kw_txn_call {
     bool replicate;            /* the outcome is final only once the in-sync replicas have all that it has seen */
     struct kw_txn_key **watch; /* keys to watch first, each with its slot's lock hash */
     size_t watch_count;
-    bool needs_mark;            /* it may write without leaving a record */
+    const struct kw_txn_script *forgets; /* if not NULL, this runner should first get the transaction's ID alone */
+    bool needs_mark;                     /* it may write without leaving a record */
     struct kw_txn_mark inquiry; /* if set, the node that gets this call must first report the fate of that step */
 
     /* The caller sets these before it reports the outcome. */

@@ -83,6 +83,14 @@ bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply) {
     return status == KW_STATUS_OK || status == KW_STATUS_GONE;
 }
 
+bool kw_txn_outcome_requests_abort(const struct kw_arg *reply) {
+    struct step_reply parts = split_reply(reply);
+    if (parse_status(kw_resp_take_string(&parts.fields)) != KW_STATUS_OK) return false;
+    (void)kw_resp_take_integer(&parts.fields); /* these two are for CONFIRMING */
+    (void)kw_resp_take_integer(&parts.fields);
+    return kw_resp_take_integer(&parts.fields) != 0;
+}
+
 /* Appends the script result with this number, counted from 1. The numbers in a reply increase. */
 static void take_script_result(struct kw_txn *txn, struct step_reply *parts, long long number) {
     while (!parts->results.failed && ++parts->skipped_results < number) (void)kw_resp_take_raw(&parts->results);
@@ -190,17 +198,14 @@ static void take_finished_commands(struct kw_txn *txn, struct step_reply *parts)
     if (finished == 0) return;
     reader->failed |= finished > txn->program.command_count - txn->hops.cursor;
     for (size_t i = 0; i < finished && !reader->failed; i++) take_command_reply(txn, txn->hops.cursor++, parts);
-    kw_str_clear(&txn->hops.segments);
-    txn->hops.segment_count = 0;
-    txn->hops.revisits = 0;
+    kw_txn_state_clear_journal(&txn->hops);
 }
 
 /* Extends the journal of the suspended command. Returns false if that command has made no call in this hop. */
 static bool take_segment(struct kw_txn *txn, struct kw_resp_reader *reader) {
     struct kw_arg segment = kw_resp_take_string(reader);
-    if (segment.len == 0) return false;
     kw_txn_segment_add(txn, segment);
-    return true;
+    return segment.len > 0;
 }
 
 static void take_large_value(struct kw_txn_hops *hops, struct kw_resp_reader *reader) {
@@ -434,8 +439,21 @@ static bool is_null(const struct kw_arg *reply) {
     return kw_starts_with(reply->data, reply->len, "_") || kw_starts_with(reply->data, reply->len, "*-1");
 }
 
+/* A node cannot load the runner above maxmemory, and its operator may have denied functions. The hop has not run. */
+static bool lacks_runner(const struct kw_txn_step *step, const struct kw_arg *reply) {
+    static const char *const errors[] = {"-ERR Function not found", "-ERR unknown command 'FCALL'", "-NOPERM "};
+    for (size_t i = 0; step->call.script && step->call.script->function && i < KW_ARRAY_LEN(errors); i++) {
+        if (kw_starts_with(reply->data, reply->len, errors[i])) return true;
+    }
+    return false;
+}
+
 static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_step *step, const struct kw_arg *reply) {
     static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
+    if (lacks_runner(step, reply)) {
+        txn->hops.replays_until = txn->hops.segment_count + KW_TXN_LONG_SCRIPT_HOPS;
+        return KW_STATUS_PAUSED;
+    }
     if (kw_starts_with(reply->data, reply->len, "-")) return take_error(txn, reply);
     if (is_null(reply)) return KW_STATUS_CHANGED;
     struct step_reply parts = split_reply(reply);

@@ -9,6 +9,8 @@ enum kw_txn_status kw_txn_outcome_record(struct kw_txn *txn, const struct kw_txn
 
 /* Returns true if a heartbeat has renewed the record, or has found none that a recovery could be timing. */
 bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply);
+/* Returns true if the reply to a heartbeat says that an operator wants the script to end. */
+bool kw_txn_outcome_requests_abort(const struct kw_arg *reply);
 
 /* Returns a static message for the client that explains why a node with this status rejects locks. */
 const char *kw_txn_outcome_lock_failure(enum kw_txn_status status);

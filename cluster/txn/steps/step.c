@@ -16,6 +16,7 @@
 #include "cluster/txn/shortcuts.h"
 #include "cluster/txn/state/prefix.h"
 #include "cluster/txn/state/state.h"
+#include "cluster/txn/steps/segment.h"
 
 enum {
     WINDOW_BYTES = 32 * 1024, /* of the commands that a hop gets after the current one */
@@ -264,10 +265,23 @@ static bool is_single_slot(const struct kw_txn_command *command) {
     return command->kind == KW_TXN_READ || command->kind == KW_TXN_WRITE;
 }
 
+static bool uses_runner(const struct kw_txn *txn) {
+    return txn->phase == KW_PHASE_HOPPING && kw_txn_segment_is_long(txn) &&
+           txn->hops.segment_count >= txn->hops.replays_until;
+}
+
+/* Returns the coroutine that the step continues, or NULL if it must replay the journal. */
+static const struct kw_txn_coroutine *resumed_coroutine(const struct kw_txn *txn, const struct kw_txn_step *step) {
+    const struct kw_txn_coroutine *coroutine =
+        uses_runner(txn) ? kw_txn_segment_find_coroutine(txn, step->shard) : NULL;
+    return coroutine && coroutine->note_len > 0 ? coroutine : NULL;
+}
+
 /* Limits what each hop of a long MULTI must parse. Adjacent single-slot commands share a journal and stay together. */
 static size_t window_end(const struct kw_txn *txn) {
     const struct kw_txn_command *commands = txn->program.commands;
     size_t end = txn->hops.cursor + 1, bytes = 0;
+    if (uses_runner(txn)) return end;
     for (; end < txn->program.command_count; end++) {
         bytes += commands[end].len;
         bool shares_journal = is_single_slot(&commands[end - 1]) && is_single_slot(&commands[end]);
@@ -283,10 +297,37 @@ static void put_sources(const struct kw_txn *txn, struct kw_txn_step *step) {
     put_number(step, 2 * program->source_count);
     for (size_t i = 0; i < program->source_count; i++) {
         const struct kw_txn_source *source = &program->sources[i];
-        bool is_embedded = program->runtime && i == 0;
+        bool is_embedded = program->runtime && i == 0 && !uses_runner(txn);
         put_text(step, source->sha1);
         put_bytes(step, source->text.data, is_embedded && !writes_record ? 0 : source->text.len);
     }
+}
+
+/* A coroutine has its text, keys and arguments. Sending them again would make a loop over ARGV quadratic. */
+static void put_resumed_script(const struct kw_txn *txn, struct kw_txn_step *step) {
+    const struct kw_txn_command *command = &txn->program.commands[txn->hops.cursor];
+    struct kw_resp_reader reader = kw_resp_reader_over(txn->program.frames.data + command->offset, command->len);
+    (void)kw_resp_take_array(&reader);
+    struct kw_arg name = kw_resp_take_string(&reader), sha1 = kw_resp_take_string(&reader);
+    struct kw_str frame = {0};
+    kw_resp_command(&frame, "%.*s %.*s 0", KW_ARG(name), KW_ARG(sha1));
+    put_bytes(step, frame.data, frame.len);
+    put_number(step, 2); /* the list of sources */
+    put_bytes(step, sha1.data, sha1.len);
+    put_text(step, "");
+    kw_str_deinit(&frame);
+}
+
+/* `resumed` may be NULL. kw_coroutine_read_request() reads what follows the segments. */
+static void put_journal(const struct kw_txn *txn, struct kw_txn_step *step, const struct kw_txn_coroutine *resumed) {
+    const struct kw_str *segments = &txn->hops.segments;
+    const struct kw_txn_coroutine from = resumed ? *resumed : (struct kw_txn_coroutine){0};
+    put_number(step, txn->hops.segment_count - from.skipped);
+    if (segments->len > 0)
+        kw_str_append(&step->call.request, segments->data + from.skipped_bytes, segments->len - from.skipped_bytes);
+    if (!uses_runner(txn)) return;
+    put_bytes(step, segments->data + from.note_offset, from.note_len);
+    put_number(step, from.skipped_bytes);
 }
 
 /* Writes the commands from txn->hops.cursor to `end`, their scripts, and the state of the first one. */
@@ -297,6 +338,7 @@ static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step, size_t e
     struct kw_str kinds = {0};
     if (program->source_count || program->needs_script)
         step->call.script = program->runtime ? program->runtime : txn->options.hop_script;
+    if (uses_runner(txn)) step->call.script = txn->options.runner;
     if (!program->writes && !txn->hops.has_written) step->call.command = "KW.HOP";
     put_number(step, (unsigned long long)txn->options.max_bytes);
     put_text(step, database_prefixes());
@@ -305,12 +347,17 @@ static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step, size_t e
     }
     put_bytes(step, kinds.data, kinds.len);
     put_number(step, kinds.len);
-    for (size_t i = txn->hops.cursor; i < end; i++) put_frame(step, program, i);
-    put_sources(txn, step);
+    const struct kw_txn_coroutine *resumed = resumed_coroutine(txn, step);
+    if (resumed) {
+        put_resumed_script(txn, step);
+    } else {
+        for (size_t i = txn->hops.cursor; i < end; i++) put_frame(step, program, i);
+        put_sources(txn, step);
+    }
     put_number(step, txn->hops.count);
     put_text(step, txn->hops.nonce);
     put_bytes(step, txn->hops.entry_key.data, txn->hops.deadlocked ? txn->hops.entry_key.len : 0);
-    put_list(step, &txn->hops.segments, txn->hops.segment_count);
+    put_journal(txn, step, resumed);
     kw_str_deinit(&kinds);
 }
 
@@ -321,13 +368,9 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     header.prefetch_prefix = (struct kw_arg){txn->program.prefetch_prefix.data, txn->program.prefetch_prefix.len};
     set_flag(&header, "can_lock", txn->attempt.can_lock);
     set_flag(&header, "has_undeclared", txn->program.has_undeclared);
-    set_flag(&header, "no_prefetching", !kw_shortcuts_allow(KW_SHORTCUT_PREFETCHING));
+    set_flag(&header, "no_prefetching", !kw_shortcuts_allow(KW_SHORTCUT_PREFETCHING) || uses_runner(txn));
     set_flag(&header, "no_deferring", !kw_shortcuts_allow(KW_SHORTCUT_DEFERRED_WRITES));
     return header;
-}
-
-static unsigned entry_slot(const struct kw_txn *txn) {
-    return txn->hops.at_home ? txn->home_slot : kw_slot_of_key(txn->hops.entry_key.data, txn->hops.entry_key.len);
 }
 
 /* ---- Phases */
@@ -368,7 +411,7 @@ static void put_read_without_module(const struct kw_txn *txn, struct kw_txn_step
 }
 
 static void plan_read(struct kw_txn *txn) {
-    step_for(txn, entry_slot(txn));
+    step_for(txn, kw_txn_entry_slot(txn));
     for (size_t i = 0; i < txn->program.key_count && !txn->program.needs_hops; i++) {
         step_for(txn, txn->program.keys[i]->slot);
     }
@@ -532,19 +575,21 @@ static void plan_apply(struct kw_txn *txn) {
 }
 
 static void plan_hop(struct kw_txn *txn) {
-    struct kw_txn_step *step = step_for(txn, entry_slot(txn));
+    struct kw_txn_step *step = step_for(txn, kw_txn_entry_slot(txn));
     struct header header = command_header(txn, step, "hop");
     size_t end = window_end(txn);
     if (!txn->hops.at_home) add_key(&header, kw_txn_entry_key(txn));
-    if (!txn->hops.locked_on_demand) add_locked_slots(txn, step);
+    /* For a long script, listing the slots in every hop would cost more than a separate release. */
+    bool releases = !txn->hops.locked_on_demand && !uses_runner(txn);
+    if (releases) add_locked_slots(txn, step);
     header.written_keys = txn->hops.written_keys;
     set_flag(&header, "distributed", true);
     set_flag(&header, "at_home", txn->hops.at_home);
     set_flag(&header, "has_written", txn->hops.has_written);
     set_flag(&header, "limits_memory", txn->program.needs_memory && kw_txn_program_is_lone_script(&txn->program));
     set_flag(&header, "has_more", end < txn->program.command_count);
-    set_flag(&header, "releases", !txn->hops.locked_on_demand);
-    set_flag(&header, "stops", txn->hops.is_stopping);
+    set_flag(&header, "releases", releases);
+    set_flag(&header, "resumable", uses_runner(txn));
     set_flag(&header, "deadlocked", txn->hops.deadlocked);
     set_flag(&header, "takes_lock", txn->hops.takes_lock);
     set_flag(&header, "recorded", kw_txn_first_reply(txn, step)->is_recorded);
@@ -578,14 +623,14 @@ static void plan_copy(struct kw_txn *txn) {
 
 /* A committed transaction has the highest priority, and holds a reservation while it waits. */
 static void plan_acquire(struct kw_txn *txn) {
-    struct kw_txn_step *step = step_for(txn, entry_slot(txn));
+    struct kw_txn_step *step = step_for(txn, kw_txn_entry_slot(txn));
     struct header header = new_header(txn, "acquire");
     header.since_ms = 0;
     header.reserve_ms = txn->retries ? ACQUIRE_RESERVE_MS : 0;
     step->call.replicate = txn->recovering || txn->hops.was_lost;
     set_flag(&header, "leaves_tombstone", step->call.replicate);
     add_key(&header, kw_txn_entry_key(txn));
-    add_slot(step, entry_slot(txn));
+    add_slot(step, kw_txn_entry_slot(txn));
     put_header(step, &header, txn->program.resp);
     snprintf(txn->hops.nonce, sizeof(txn->hops.nonce), "%s.%llx", txn->options.name, (unsigned long long)txn->random);
     put_text(step, txn->hops.nonce);
@@ -658,6 +703,7 @@ void kw_txn_step_plan_release(struct kw_txn *txn) {
         set_flag(&header, "has_token", txn->attempt.has_token);
         put_header(step, &header, txn->program.resp);
         step->call.replicate = home_first;
+        if (kw_txn_segment_find_coroutine(txn, step->shard)) step->call.forgets = txn->options.runner;
     }
 }
 

@@ -4,8 +4,8 @@
 -- luacheck: ignore 211 212
 
 local EMBEDDED = {
-  -- The parameters are SHADOWED_GLOBALS in redis_api.lua.
-  main = function(redis, server, KEYS, ARGV, pcall, xpcall, math, coroutine, _G, loadstring, load, getfenv, ...)
+  -- The parameters are SHADOWED_GLOBALS in globals.lua.
+  main = function(redis, server, KEYS, ARGV, pcall, xpcall, math, tostring, coroutine, _G, loadstring, load, getfenv, os, collectgarbage, gcinfo, ...)
     PROXY_CODE()
   end,
   sha1 = PROXY_SHA1,

@@ -40,9 +40,11 @@ end
 -- Runs a script from its beginning, and returns its result. That is meaningless if the script was suspended.
 local function run_script(script, keys, args)
   local main, message
+  local echo = redis.call
+  --#include name_of
   if script.guards == 0 then
     main = function()
-      return script.main(redis, redis, keys, args, nil, nil, math)
+      return script.main(redis, redis, keys, args, nil, nil, math, name_of)
     end
   else
     --#include redis_api

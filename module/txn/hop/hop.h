@@ -3,6 +3,7 @@
 
 #include "module/lib/arena_map.h"
 #include "module/lib/builder.h"
+#include "module/txn/hop/coroutine.h"
 #include "module/txn/hop/hop_key.h"
 #include "module/txn/hop/journal.h"
 #include "module/txn/hop/merged_scripts.h"
@@ -56,6 +57,7 @@ struct kw_hop {
     struct kw_text first_copy;  /* the first key whose copy a call has used; without data if there is none */
 
     struct kw_merged_scripts merged;
+    struct kw_coroutine coroutine;
 
     struct {
         bool is_needed;              /* the current command copies a value in parts, so it holds its keys for long */

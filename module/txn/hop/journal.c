@@ -18,7 +18,7 @@ enum {
      */
     MAX_BYTES = 128 << 20,
     MAX_LOCAL_BYTES = 32 << 20,  /* if it is expected to stay on this node */
-    MAX_TOTAL_BYTES = 512 << 20, /* of all its hops, because each one gets the entire journal */
+    MAX_TOTAL_BYTES = 512 << 20, /* of all its hops, because any of them may need the entire journal */
 };
 
 /* ---- Entries */
@@ -146,6 +146,12 @@ void kw_journal_note_use(struct kw_hop *h, const struct kw_journal_call *call, s
 }
 
 /* ---- Suspending the command */
+
+/* A resumable hop defers only what an earlier hop has, which it must do to get through the replay. */
+bool kw_journal_may_defer(const struct kw_hop *h) {
+    if (h->step->flags.no_deferring || kw_coroutine_is_resumed(&h->coroutine)) return false;
+    return !h->step->flags.resumable || h->journal.position <= h->journal.last_recorded;
+}
 
 bool kw_journal_owes_writes(const struct kw_journal *journal) {
     return journal->deferred || journal->position < journal->last_recorded;

@@ -9,9 +9,6 @@
 
 struct kw_hop_key;
 
-/* In the position of an entry, it means that the call has not run yet: see key_copy.c. */
-#define KW_PROMISE_BIT (1U << 31)
-
 /* A reply that an earlier hop has recorded. */
 struct kw_journal_entry {
     struct kw_text id; /* the call's position, or a prefetched read */
@@ -39,6 +36,7 @@ struct kw_journal {
     size_t dry_run_start; /* the length of `log` before a dry run, which adds only its replies to TIME */
     bool has_prefetched;  /* an earlier hop has */
     bool is_overdue;      /* it has KW_NOTE_OVERDUE */
+    bool is_aborted;      /* it has KW_NOTE_ABORTED */
     bool is_scattering;   /* a call that must wait does not stop the later ones */
     bool is_emulating;    /* the calls are not the script's own */
     bool denies_oom;      /* the script's current call does */
@@ -76,6 +74,8 @@ const struct kw_journal_entry *kw_journal_at(const struct kw_journal *journal, s
 /* These copy an entry to `log`. */
 void kw_journal_add(struct kw_journal *journal, struct kw_text id, uint32_t tag, struct kw_text reply);
 void kw_journal_add_at(struct kw_journal *journal, size_t position, uint32_t tag, struct kw_text reply);
+/* Returns true if the current call may return a predicted reply, and leave its write to a later hop. */
+bool kw_journal_may_defer(const struct kw_hop *h);
 /* Returns true if the suspended command may have run a call, but not yet all of the writes before it. */
 bool kw_journal_owes_writes(const struct kw_journal *journal);
 /* Asks for another hop at this key. */

@@ -59,7 +59,7 @@ static bool has_known_length(const struct kw_journal *journal, const struct kw_h
  * later hop saves two hops for each iteration of a loop that moves elements to a list on another shard.
  */
 static bool can_defer_push(const struct kw_hop *h, const struct kw_journal_call *call, const struct kw_hop_key *key) {
-    if (h->step->flags.no_deferring || !kw_journal_is_push(call)) return false;
+    if (!kw_journal_may_defer(h) || !kw_journal_is_push(call)) return false;
     return has_known_length(&h->journal, key) && key->length <= INT64_MAX / 2;
 }
 
@@ -134,13 +134,15 @@ static struct kw_text handle_unavailable(struct kw_hop *h, const struct kw_journ
 /* ---- The decision */
 
 /*
- * A script that has exceeded 'cross-slot-max-hops' is being stopped. If it ended at once, a write that it has deferred
- * would be missing while a later one remains. It therefore gets hops for those writes, but makes no new call.
+ * Returns true if the script gets hops for the writes that it has deferred, but makes no new call. A long script cannot
+ * become a coroutine until they have run. One that is stopped, by an operator or at the hop limit of a 0.2.0 proxy,
+ * must not leave a later write without an earlier one.
  */
-static bool must_stop(const struct kw_hop *h, const struct kw_journal_call *call) {
+static bool must_catch_up(const struct kw_hop *h, const struct kw_journal_call *call) {
     const struct kw_journal *journal = &h->journal;
-    if (!h->step->flags.stops || h->finished > 0 || journal->is_full) return false;
-    return journal->position > journal->last_recorded && call->keys.count > 0;
+    if (journal->position <= journal->last_recorded || h->finished > 0 || journal->is_full) return false;
+    if (h->step->flags.resumable || journal->is_aborted) return journal->deferred != NULL;
+    return h->step->flags.stops && call->keys.count > 0;
 }
 
 /* Returns true, and sets `*reply`, if the call needs none of its real keys. */
@@ -188,7 +190,7 @@ bool kw_journal_call_start(struct kw_hop *h, const struct kw_journal_call *call,
         kw_journal_fail(h, TEXT("-" KW_SCRIPT_OVERDUE_ERROR "\r\n"));
         return false;
     }
-    if (must_stop(h, call)) {
+    if (must_catch_up(h, call)) {
         kw_journal_suspend(h, journal->deferred ? journal->deferred : kw_hop_key_get(h, call->keys.items[0]));
         return false;
     }

@@ -28,6 +28,7 @@ static struct kw_text digest_reply(struct kw_hop *h) {
 
 void kw_journal_time_open(struct kw_hop *h) {
     struct kw_journal *journal = &h->journal;
+    if (h->step->flags.resumable) return; /* a dry run would replay the script in every hop */
     const struct kw_journal_entry *saved = kw_journal_at(journal, DIGEST_POSITION);
     if (saved) {
         journal->time.state = kw_reply_string(saved->reply).len ? KW_TIME_DRY_RUN : KW_TIME_FIXED;
@@ -39,6 +40,11 @@ void kw_journal_time_open(struct kw_hop *h) {
 
 void kw_journal_time_save(struct kw_hop *h) {
     if (h->journal.time.digest) kw_journal_add_at(&h->journal, DIGEST_POSITION, 0, digest_reply(h));
+}
+
+void kw_journal_time_fix(struct kw_hop *h) {
+    kw_journal_add_at(&h->journal, DIGEST_POSITION, 0, FIXED_TIME);
+    h->journal.time = (struct kw_script_time){.state = KW_TIME_FIXED};
 }
 
 /* A dry run ends at the first call that the journal lacks. */
@@ -72,8 +78,7 @@ void kw_journal_time_end_dry_run(struct kw_hop *h) {
         journal->time = (struct kw_script_time){.state = KW_TIME_TENTATIVE};
     } else {
         journal->log.len = journal->dry_run_start;
-        kw_journal_add_at(journal, DIGEST_POSITION, 0, FIXED_TIME);
-        journal->time = (struct kw_script_time){.state = KW_TIME_FIXED};
+        kw_journal_time_fix(h);
     }
     journal->position = 0;
     journal->last_flush = 0;

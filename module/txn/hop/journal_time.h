@@ -11,6 +11,8 @@ void kw_journal_time_open(struct kw_hop *h);
 struct kw_text kw_journal_time_advance(struct kw_hop *h, struct kw_text reply, long long min_us);
 /* Records what the next hop's dry run must repeat. Call it when a real run has been suspended. */
 void kw_journal_time_save(struct kw_hop *h);
+/* Keeps later hops from replacing the replies to TIME. */
+void kw_journal_time_fix(struct kw_hop *h);
 
 /* Returns the reply to the current call of a dry run. */
 struct kw_text kw_journal_time_replay(struct kw_hop *h, const struct kw_journal_call *call);

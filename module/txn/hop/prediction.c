@@ -125,7 +125,7 @@ static struct kw_text predict(struct kw_hop *h, const struct kw_journal_call *ca
     if (probe->id.len == 0) return TEXT("");
     const struct kw_journal_entry *prefetched = kw_prediction_find_prefetched(h, probe, key);
     if (!call->writes) return prefetched ? prefetched->reply : TEXT("");
-    if (h->step->flags.no_deferring) return TEXT("");
+    if (!kw_journal_may_defer(h)) return TEXT("");
     if (!h->has_written) return TEXT(""); /* a script's first write fails if its node is above maxmemory */
     struct kw_arena *arena = &h->step->scratch;
     if (prefetched) return kw_point_command_predict(arena, probe->command, call->argv, prefetched->reply);

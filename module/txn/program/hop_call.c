@@ -55,10 +55,21 @@ static struct kw_text check_call(struct kw_hop *h, const struct kw_server_comman
     return TEXT("");
 }
 
+/* A script is ended between two of its calls, once all earlier ones have run. */
+static bool must_abort(const struct kw_journal *journal) {
+    if (!journal->is_aborted || journal->time.state == KW_TIME_DRY_RUN) return false;
+    return !kw_journal_owes_writes(journal);
+}
+
 static struct kw_text run_call(struct kw_hop *h, struct kw_text_list argv) {
     struct kw_step *s = h->step;
     const struct kw_server_command *command = s->server->describe(argv);
     if (h->is_suspended || h->state != KW_HOP_RUNNING) return KW_SUSPENDED;
+    if (must_abort(&h->journal)) {
+        kw_journal_fail(h, TEXT("-ERR The script was ended with `keyway-cli transactions abort`. Its writes until "
+                                "then remain.\r\n"));
+        return KW_SUSPENDED;
+    }
     if (!command) return TEXT("-ERR Unknown Redis command called from script\r\n");
     /* The proxy rejects this command too, but cannot see a name that the script computes. */
     if (kw_text_is(command->name, "clusterscan")) {
@@ -83,6 +94,7 @@ static struct kw_text run_call(struct kw_hop *h, struct kw_text_list argv) {
 void kw_hop_call(struct kw_step *s, struct kw_text_list argv, int resp) {
     KW_MODULE_ASSERT(s->hop && kw_step_is_in_script(s) && argv.count > 0);
     s->hop->resp = resp;
+    kw_coroutine_note_call(s->hop);
     s->server->reply(kw_client_names_restore(s, argv, run_call(s->hop, argv)));
     kw_arena_reset(&s->scratch);
 }

@@ -20,8 +20,12 @@ static bool open_journal(struct kw_hop *h) {
 
     for (size_t i = 0; i < segments.count; i++)
         if (!kw_journal_load(h, segments.items[i])) return false;
-    h->journal.loop = kw_loop_prefetch_new(h, segments.count);
+    if (kw_coroutine_is_resumed(&h->coroutine))
+        kw_coroutine_restore(h);
+    else
+        h->journal.loop = kw_loop_prefetch_new(h, segments.count);
     h->journal.is_overdue = kw_journal_at(&h->journal, KW_NOTE_OVERDUE) != NULL;
+    h->journal.is_aborted = kw_journal_at(&h->journal, KW_NOTE_ABORTED) != NULL;
     return true;
 }
 
@@ -93,7 +97,8 @@ static bool describe_script(struct kw_hop *h, struct kw_builder *message) {
 
     declare_script_keys(h, keys);
     h->is_read_only = kw_text_is(argv.items[0], "evalsha_ro");
-    h->is_in_database_0 = is_in_database_0(h, keys, argv);
+    h->is_in_database_0 =
+        kw_coroutine_is_resumed(&h->coroutine) ? h->coroutine.is_in_database_0 : is_in_database_0(h, keys, argv);
     kw_builder_bulk(message, source[0]);
     kw_builder_bulk(message, source[1]);
     kw_builder_strings(message, keys);
@@ -109,8 +114,9 @@ static bool start_script(struct kw_hop *h) {
         h->is_read_only = h->step->flags.read_only;
         h->is_in_database_0 = h->step->flags.in_database_0;
     } else {
-        message = kw_hop_start_message(h, "run", 4);
+        message = kw_hop_start_message(h, "run", h->step->flags.resumable ? 4 + KW_COROUTINE_FIELDS : 4);
         if (!describe_script(h, &message)) return false;
+        if (h->step->flags.resumable) kw_coroutine_describe(h, &message);
     }
     h->script_runs++;
     h->step->server->reply(kw_builder_contents(&message));

@@ -347,6 +347,7 @@ static bool is_valid_request(const struct kw_hop *h) {
     const struct kw_step *s = h->step;
     if (h->frames.count != h->kinds.len || h->sources.count % 2 != 0) return false;
     if (s->flags.merged && !starts_only_scripts(h)) return false;
+    if (s->flags.resumable && (h->kind != KW_HOP_LATER || !is_single_script(h))) return false;
     if (s->flags.copies && !may_use_copies(h)) return false;
     bool starts_at_key = h->kind == KW_HOP_LATER && !s->flags.at_home;
     return !starts_at_key || s->keys.count == 1;
@@ -364,6 +365,7 @@ static bool open_hop(struct kw_hop *h) {
     struct kw_text nonce = kw_step_take(s);
     struct kw_text deadlocked_key = kw_step_take(s);
     h->segments = kw_step_take_list(s);
+    if (s->flags.resumable) kw_coroutine_read_request(h);
     if (!kw_step_check_request(s, parse_kind(s->name, &h->kind) && is_valid_request(h))) return false;
     if (s->flags.copies && !kw_step_check_request(s, kw_key_copy_open_all(h))) return false;
 
@@ -406,6 +408,7 @@ bool kw_hop_steps_start(struct kw_step *s) {
 bool kw_hop_steps_resume(struct kw_hop *h, struct kw_text_list args) {
     switch (h->state) {
     case KW_HOP_RUNNING:
+        if (h->step->flags.resumable && args.count > 0) kw_coroutine_finish_run(h, args.items[0]);
         if (kw_hop_program_resume(h)) return true;
         finish_hop(h);
         return h->state == KW_HOP_STORING;

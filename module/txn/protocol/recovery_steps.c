@@ -25,6 +25,13 @@ void kw_recovery_steps_renew(struct kw_step *s) {
     kw_step_set_fields(s, record, LIST(TEXT("heartbeat"), count, TEXT("waits_for"), waits_for));
     kw_builder_header(&s->reply, ':', kw_step_record_field(s, hop).data != NULL);
     kw_builder_header(&s->reply, ':', kw_parking_share_failures(s, hop));
+    kw_builder_header(&s->reply, ':', kw_step_record_field(s, TEXT("aborted")).data != NULL);
+}
+
+void kw_recovery_steps_abort_script(struct kw_step *s, int slot) {
+    struct kw_text record = kw_key_internal_name(&s->scratch, slot, "txn:", s->id);
+    bool is_home = s->server->get_field(&s->scratch, record, TEXT("protocol")).data != NULL;
+    if (is_home) kw_step_set_fields(s, record, LIST(TEXT("aborted"), TEXT("1")));
 }
 
 void kw_recovery_steps_inspect(struct kw_step *s) {

@@ -9,6 +9,9 @@
  * and how often it is known to have failed.
  */
 void kw_recovery_steps_renew(struct kw_step *s);
+/* Asks the coordinator to end its script, through the reply to its next heartbeat. Only the home slot has the record.
+ */
+void kw_recovery_steps_abort_script(struct kw_step *s, int slot);
 /* Returns the transaction that this one is waiting for, or an empty string. */
 void kw_recovery_steps_inspect(struct kw_step *s);
 /* Reports whether the transaction has committed. If it has not, it never will. */

@@ -38,6 +38,7 @@ static const struct step_type step_types[] = {
     {"unpark", .run_in_slot = kw_parking_unmark},
     {"retry", .run_in_slot = kw_parking_retry},
     {"retry-once", .run_in_slot = kw_parking_retry_once},
+    {"abort-script", .run_in_slot = kw_recovery_steps_abort_script},
     {"list", .run_in_slot = kw_parking_list_holders},
 };
 

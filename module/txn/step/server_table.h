@@ -38,6 +38,7 @@ struct kw_step_node {
     } turn;                          /* the recorded attempt that has not run yet */
     uint32_t holders[KW_SLOT_COUNT]; /* a Bloom filter of the transactions that have locked keys here; 0: unknown */
     struct kw_flush_holds flush_holds;
+    long long coroutine_runs; /* see hop/coroutine.c */
 };
 
 /* What other features decide. See module/families/ and module/proxies/wait_queue.h. */

@@ -34,7 +34,8 @@
     X(at_home)          /* the hop starts at the transaction record */                                                 \
     X(has_written)      /* an earlier hop has written */                                                               \
     X(has_more)         /* more commands follow those in the request */                                                \
-    X(stops)            /* the script may only catch up on its deferred writes */                                      \
+    X(stops)            /* from 0.2.0: the script may only catch up on its deferred writes */                          \
+    X(resumable)        /* the hop runs one script as a coroutine: see hop/coroutine.h */                              \
     X(releases)         /* a finished transaction releases its slots */                                                \
     X(deadlocked)       /* the calls that wait for the request's other key fail */                                     \
     X(takes_lock)       /* the hop may lock its first key itself */                                                    \
@@ -49,8 +50,8 @@
     X(watches)          /* the client watches keys, so the transaction has seen them before it locks them */           \
     X(checks_waiters)   /* the header has `queues` */                                                                  \
     X(expects_missing)  /* the header has `missing` */                                                                 \
-    X(no_prefetching)   /* for tests: see cluster/txn/shortcuts.h */                                                   \
-    X(no_deferring)     /* likewise */                                                                                 \
+    X(no_prefetching)   /* for a long script, and for tests: see cluster/txn/shortcuts.h */                            \
+    X(no_deferring)     /* for tests */                                                                                \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
 
 #define KW_STEP_FLAG_FIELD(name) bool name;

@@ -78,9 +78,9 @@ struct kw_txn_options kw_txn_setup_options(struct kw_worker *worker, struct kw_d
     struct kw_txn_options options = {.cluster = {shard_of, check_locking, on_conflict, worker},
                                      .hop_script = kw_lua_embedded_hop_script(),
                                      .read_script = kw_lua_embedded_read_script(),
+                                     .runner = kw_lua_embedded_runner(),
                                      .timeout_us = limits->request_timeout_us,
                                      .max_bytes = limits->cross_slot_max_bytes,
-                                     .max_hops = limits->cross_slot_max_hops,
                                      .lacks_module = kw_key_locks_lack_module(worker),
                                      .durable = kw_durability_is_set(kw_txn_run_durability(worker, durability))};
     kw_txn_setup_name(worker, durability, options.name);

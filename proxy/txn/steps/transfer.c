@@ -80,7 +80,17 @@ static struct kw_pipeline *pipeline_of(const struct kw_txn_run *run) {
 }
 
 static bool load_script(struct kw_link *link, const struct kw_txn_script *script) {
+    /* Another worker may have loaded the library since. After any other error, the coordinator does without it. */
+    if (script->function)
+        return kw_internal_request_send(link, &kw_ignore_reply, "FUNCTION LOAD %.*s", KW_ARG(script->text)) == 0;
     return kw_internal_request_send(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(script->text)) == 0;
+}
+
+/* Writes the first three arguments of a call without keys. */
+static void append_script_call(struct kw_str *frame, const struct kw_txn_script *script) {
+    kw_str_resp_text(frame, script->function ? "FCALL" : "EVALSHA");
+    kw_str_resp_text(frame, script->function ? script->function : script->sha1);
+    kw_str_resp_count(frame, 0);
 }
 
 /*
@@ -93,9 +103,7 @@ static void append_split_command(struct kw_str *frame, const struct kw_txn_call 
     size_t pieces = (request->len + limit - 1) / limit;
     if (call->script) {
         kw_str_resp_array(frame, pieces + 5);
-        kw_str_resp_text(frame, "EVALSHA");
-        kw_str_resp_bulk(frame, call->script->sha1, KW_SHA1_HEX);
-        kw_str_resp_count(frame, 0);
+        append_script_call(frame, call->script);
     } else {
         kw_str_resp_array(frame, pieces + 1);
         kw_str_resp_text(frame, call->command);
@@ -122,9 +130,7 @@ static void append_command(struct kw_str *frame, const struct kw_txn_call *call)
         return;
     }
     kw_str_resp_array(frame, 5);
-    kw_str_resp_text(frame, "EVALSHA");
-    kw_str_resp_bulk(frame, call->script->sha1, KW_SHA1_HEX);
-    kw_str_resp_count(frame, 0);
+    append_script_call(frame, call->script);
     kw_str_printf(frame, "$%zu\r\n", call->request.len + strlen(secret));
     kw_str_append(frame, call->request.data, call->request.len);
     kw_str_append_text(frame, secret);
@@ -222,6 +228,10 @@ static bool prepare_link(const struct kw_txn_transfer *transfer, struct kw_link 
         kw_script_seed_prepare(link, client && client->plan.flags & KW_REQF_SETS_SEED);
     const struct kw_pipeline *pipeline = pipeline_of(run);
     if (kw_link_set_no_touch(link, pipeline && pipeline->no_touch)) return false;
+    const struct kw_txn_script *runner = transfer->call->forgets;
+    if (runner &&
+        kw_internal_request_send(link, &kw_ignore_reply, "FCALL %s 0 %s", runner->function, kw_txn_get_id(run->txn)))
+        return false;
     return !transfer->loads_script || load_script(link, transfer->call->script);
 }
 
@@ -321,7 +331,8 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
 
 static bool lacks_script(const struct kw_txn_transfer *transfer) {
     if (!transfer->reply || !transfer->call->script || transfer->loads_script) return false;
-    return kw_resp_is_error(transfer->reply, transfer->reply_len, "NOSCRIPT");
+    const char *error = transfer->call->script->function ? "-ERR Function not found" : "-NOSCRIPT ";
+    return kw_starts_with(transfer->reply, transfer->reply_len, error);
 }
 
 /* Returns true if the step is certain not to have run, and can be sent without asking its coordinator. */

@@ -15,7 +15,7 @@ from harness import Cluster, Proxy, bin_path, temp_dir, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 
 ROLES = docs.REPO / "ansible/roles"
-REPLACEMENTS = {"move-together-for": "a key family", "mset-atomic": "'consistency strict'", "secret": "'meta-secret'", "secret-also": "'meta-secret-also'"}
+REPLACEMENTS = {"cross-slot-max-hops": "transactions abort", "move-together-for": "a key family", "mset-atomic": "'consistency strict'", "secret": "'meta-secret'", "secret-also": "'meta-secret-also'"}
 needs_ansible = pytest.mark.skipif(not shutil.which("ansible-playbook"), reason="needs Ansible")
 
 

@@ -1,9 +1,14 @@
 """Cross-slot execution with large data, with little memory, and without the module or the metadata service."""
 
 import collections
+import json
+import os
+import subprocess
 
 import pytest
 
+import harness
+import meta_harness
 from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, multi, to_argv
 from harness import ReplyError, wait_until
 
@@ -234,25 +239,18 @@ class EndlessScripts(ComparisonTest):
     """Scripts that alternate between two shards until something stops them."""
 
     READS = "while true do redis.call('GET', KEYS[1]) redis.call('GET', KEYS[2]) end"
+    MOVES = "while true do redis.call('RPOPLPUSH', KEYS[1], KEYS[2]) redis.call('RPOPLPUSH', KEYS[2], KEYS[1]) end"
     WRITES = "while true do redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) end"
-
-    def test_the_hop_limit_releases_the_keys(self):
-        self.configure(self.proxy, "cross-slot-max-hops", 20)
-        for text in (self.READS, self.WRITES):
-            self.assertError(self.c("EVAL", text, 2, "a", "b"), "ERR The script switched between shards more often")
-            self.assertEqual(self.c("SET", "b", 1), b"OK")
 
     @pytest.mark.core
     @pytest.mark.long
     def test_the_timeout_stops_a_script_that_has_not_written(self):
-        self.configure(self.proxy, "cross-slot-max-hops", 0)
         self.configure(self.proxy, "request-timeout", 1500)
         for text in (self.READS, self.READS + " redis.call('SET', KEYS[1], 1)"):
             self.assertError(self.c("EVAL", text, 2, "a", "b"), "TIMEOUT The script was stopped")
             self.assertEqual(self.c("SET", "b", 1), b"OK")
 
     def test_the_timeout_does_not_stop_a_script_that_has_written(self):
-        self.configure(self.proxy, "cross-slot-max-hops", 0)
         self.configure(self.proxy, "request-timeout", 1000)
         text = """local start = redis.call('TIME')[1]
             redis.call('SET', KEYS[1], 1)
@@ -269,11 +267,40 @@ class EndlessScripts(ComparisonTest):
             self.assertError(self.c.read(), "ERR Script killed by user")
 
     def test_shutdown_hands_script_to_another_proxy(self):
-        self.configure(self.proxy, "cross-slot-max-hops", 20)
-        proxy = self.start_proxy({**self.DIRECTIVES, "shutdown-timeout": 1, "cross-slot-max-hops": 0})
+        proxy = self.start_proxy({**self.DIRECTIVES, "shutdown-timeout": 1})
         wait_until(lambda: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")
         with proxy.client() as c, proxy.client() as killer:
             c.cmd("EVAL", self.WRITES, 2, "a", "b")
             wait_until(lambda: killer("SCRIPT", "KILL").code == "UNKILLABLE", 30, "the script to have written")
             proxy.stop()
+        self.abort_script()
         self.assertEqual(self.c("SET", "b", 1), b"OK")
+
+    def abort_script(self):
+        def cli(*args):
+            argv = [harness.bin_path("keyway-cli"), "transactions", *args, "--meta", self.meta.addresses()[0], "--json"]
+            done = subprocess.run(argv, env={**os.environ, "KEYWAY_META_SECRET": meta_harness.SECRET}, capture_output=True, text=True)
+            self.assertEqual(done.returncode, 0, done.stderr)
+            return json.loads(done.stdout)
+
+        running = wait_until(lambda: [txn for txn in cli("list") if txn["state"] == "running"], 30, "the script to commit")
+        self.assertEqual(cli("abort", running[0]["id"], "--yes")["state"], "aborted")
+
+    @pytest.mark.core
+    def test_an_operator_ends_a_script_that_has_written(self):
+        """The pushes are deferred at first, and none may be missing."""
+        script = "while true do redis.call('RPUSH', 'c', 1) redis.call('APPEND', 'a', 'x') redis.call('APPEND', 'b', 'x') end"
+        self.c.cmd("EVAL", script, 1, "a")
+        self.abort_script()
+        self.assertError(self.c.read(), "ERR The script was ended with `keyway-cli transactions abort`. Its writes until then remain.")
+        lengths = self.c.pipeline([("LLEN", "c"), ("STRLEN", "a"), ("STRLEN", "b")])
+        self.assertEqual(lengths, sorted(lengths, reverse=True))
+        self.assertLessEqual(lengths[0], lengths[2] + 1)
+
+    def test_the_rest_of_a_transaction_runs_after_its_script_is_ended(self):
+        self.c.pipeline([("MULTI",), ("RPUSH", "a", 1), ("EVAL", self.MOVES, 2, "a", "b"), ("SET", "c", 1)])
+        self.c.cmd("EXEC")
+        self.abort_script()
+        _, error, reply = self.c.read()
+        self.assertError(error, "ERR The script was ended")
+        self.assertEqual((reply, self.c("LLEN", "a") + self.c("LLEN", "b")), (b"OK", 1))

@@ -125,3 +125,46 @@ class InterruptedLoops(FaultTest):
         self.wait_past(at_ms)
         self.open_gate()
         self.assertEqual((reply(), self.c("HGET", self.attempts, JOBS[50])), (TOTAL, None))
+
+
+class InterruptedLongScripts(FaultTest):
+    """The nodes keep this script as a coroutine. SPOP is random, so a run that is lost differs from the one that replaces it."""
+
+    STEPS = 1500
+    SCRIPT = "for i = 1, ARGV[1] do redis.call('XADD', KEYS[2], '*', 'id', redis.call('SPOP', KEYS[1])) end return 1"
+
+    def start(self, client):
+        self.members, self.stream = self.cluster.key(HOME, "members"), self.cluster.key(PARTICIPANT, "stream")
+        self.c.ok("SADD", self.members, *range(self.STEPS))
+        before = self.participant.calls("fcall")
+        reply = send(client, [("EVAL", self.SCRIPT, 2, self.members, self.stream, self.STEPS)])
+        wait_until(lambda: self.participant.calls("fcall") > before + 10, what="the script to become long")
+        return reply
+
+    def assertMovedOnce(self):
+        self.balances()
+        self.assertEqual(sorted(int(fields[1]) for _, fields in self.c("XRANGE", self.stream, "-", "+")), list(range(self.STEPS)))
+        self.assertEqual(self.c("SCARD", self.members), 0)
+
+    def calls(self):
+        return sum(node.calls("kw.call") for node in self.cluster.live_nodes())
+
+    def test_another_proxy_finishes_it_in_linear_time(self):
+        before = self.calls()
+        self.start(self.coordinator_client())
+        self.kill_coordinator()
+        self.assertMovedOnce()
+        self.assertLess(self.calls() - before, 20 * self.STEPS)
+
+    def test_the_home_shard_fails_over(self):
+        reply = self.start(self.client())
+        self.fail_over(self.home)
+        self.assertEqual(reply(), 1)
+        self.assertMovedOnce()
+
+    def test_a_failover_loses_a_hop(self):
+        reply = self.start(self.client())
+        self.cut_replication(self.participant)
+        self.fail_over(self.participant)
+        self.assertEqual(reply(), 1)
+        self.assertMovedOnce()

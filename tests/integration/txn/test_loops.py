@@ -58,7 +58,7 @@ class Loops(ComparisonTest):
                 self.assertNoErrors(client.pipeline(commands))
 
     def hops(self):
-        return sum(node.calls("evalsha") for node in self.cluster.nodes)
+        return sum(node.calls("evalsha") + node.calls("fcall") for node in self.cluster.nodes)
 
     def missing_scripts(self):
         """Each of these errors is a call of EVALSHA that is not a hop."""
@@ -177,14 +177,6 @@ class Loops(ComparisonTest):
         self.fill(ids)
         flush_once = SOURCES["arguments"] + " if id == '80' then redis.call('FLUSHDB') end"
         self.run_and_compare(loop(flush_once, BATCHED[0]), ids)
-
-    def test_the_hop_limit_does_not_stop_a_loop_over_new_keys(self):
-        self.configure(self.proxy, "cross-slot-max-hops", 20)
-        ids = list(range(100))
-        self.fill(ids)
-        self.assertGreater(self.run_and_compare(loop(SOURCES["arguments"], ["'APPEND', 'string:' .. id, 'x'"]), ids), 40)
-        self.configure(self.proxy, "cross-slot-max-hops", 1)
-        self.assertError(self.c("EVAL", "for i = 1, 1e9 do redis.call('APPEND', 'key:' .. i, 'x') end", 0), "ERR The script switched between shards")
 
     def test_a_read_of_more_keys_than_can_be_watched(self):
         ids = list(range(3000))
@@ -311,18 +303,3 @@ class MemberLoops(ComparisonTest):
         before = self.calls("hget")
         self.c.ok("EVAL", "for i = 1, 7 do redis.call('SADD', 'a', ARGV[i]) redis.call('HGET', 'b', ARGV[i]) end", 1, "a", *range(60))
         self.assertLess(self.calls("hget") - before, 30)
-
-    def test_a_script_that_exceeds_the_hop_limit_runs_its_deferred_writes(self):
-        script = "for i = 1, 1e9 do redis.call('RPUSH', 'c', i) redis.call('APPEND', 'a', 'x') redis.call('APPEND', 'b', 'x') end"
-        self.configure(self.proxy, "cross-slot-max-hops", 20)
-        self.assertError(self.c("EVAL", script, 1, "a"), "ERR The script switched between shards")
-        lengths = self.c.pipeline([("LLEN", "c"), ("STRLEN", "a"), ("STRLEN", "b")])
-        self.assertEqual(lengths, sorted(lengths, reverse=True))
-        self.assertLessEqual(lengths[0], lengths[2] + 1)
-
-    def test_the_hop_limit_stops_a_script_that_has_started_on_copies(self):
-        script = """redis.call('INCR', KEYS[1]) redis.call('XADD', KEYS[2], '*', 'field', 1)
-            for _ = 1, 100 do redis.call('SPOP', KEYS[3]) redis.call('INCR', KEYS[1]) end"""
-        self.configure(self.proxy, "cross-slot-max-hops", 20)
-        self.assertError(self.c("EVAL", script, 3, "a", "b", "c"), "ERR The script switched between shards")
-        self.assertEqual(self.c("XLEN", "b"), 1)

@@ -82,6 +82,8 @@ HOW("config|get", "reads Keyway settings locally and other settings from one sha
 HOW("config|resetstat", "resets its own counters and those of the nodes")
 HOW("config|set", "applies Keyway settings locally and other settings on every node, including replicas")
 HOW("exec", "sends the queued commands to their shard as one transaction")
+HOW("function|dump", "forwards to any shard")
+HOW("function|list", "forwards to any shard")
 HOW("function|kill", "forwards to all shards")
 HOW("script|kill", "forwards to all shards")
 HOW("function|stats", "queries all shards and prefers one that is running a function")

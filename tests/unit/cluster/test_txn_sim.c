@@ -22,7 +22,7 @@
  * In some worlds, nodes evict locks, records, tombstones and clients' keys. Every transaction must still run exactly
  * once. No key may outlive its evicted lock, or return from an eviction before its lock is released.
  *
- * In some worlds, scripts end with a loop that prefetches members and defers writes, or that exceeds the hop limit.
+ * In some worlds, scripts end with a loop that prefetches members and defers writes, or that becomes a coroutine.
  * Some of those loops sort their list first. In other worlds, a script reads for so long that it can time out just
  * before its first write, while a recovery may be ahead of its coordinator.
  *
@@ -67,7 +67,7 @@
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 350, MAX_MUTATION_SEEDS = 2000 };
 enum { MAX_STEP_BYTES = 3072 }; /* only the journal of a script that hops forever makes a step larger */
-enum { MAX_LOOP_STEP_BYTES = 16384, MIN_HOP_LIMIT = 5 };
+enum { MAX_LOOP_STEP_BYTES = 16384, MIN_REPLAYED_HOPS = 2 };
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
 enum { LAST_STEP_PERIOD = 12 }; /* one world in this many has `loses_last_steps` */
 enum { TIMEOUT_US = 2000 * MS };
@@ -194,7 +194,7 @@ static struct world {
     struct kw_step_node nodes[SHARDS]; /* the current primaries */
     struct kw_attempt_record files[SHARDS];
     enum loops loops;
-    unsigned max_hops;
+    unsigned replayed_hops;
     bool restarts;     /* a failed primary returns with its file, instead of being replaced */
     bool retries_once; /* the shards have had their replicas for long enough */
     struct kw_hang_log hangs[SHARDS];
@@ -222,7 +222,7 @@ static struct {
     unsigned restored_keys;
     unsigned lost_by_mark, survived_by_mark;
     unsigned verified_batches, verified_scripts; /* that got their replies after the step `verify` */
-    unsigned overdue_scripts;
+    unsigned overdue_scripts, runner_hops;
     unsigned early_releases; /* `apply` steps that only release unwritten slots */
 } totals;
 /* Protocol rules that the test breaks while delivering calls. */
@@ -563,6 +563,7 @@ static void open_model(const char *mutation) {
     if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
     call_model("intercept", "s", mutation);
     call_model("load", "ss", kw_lua_embedded_hop_script()->sha1, kw_lua_embedded_hop_script()->text.data);
+    call_model("load_runner", "ss", kw_lua_embedded_runner()->sha1, kw_lua_embedded_runner()->text.data);
     static const char *const sources[] = {
         WRITE_SCRIPT,     STREAM_SCRIPT,  WITH_LOOP(MEMBER_LOOP), WITH_LOOP(LONG_LOOP), READ_SCRIPT,
         HOME_READ_SCRIPT, LIMITER_SCRIPT, WITH_LOOP(SORTED_LOOP), SLOW_SCRIPT};
@@ -598,7 +599,8 @@ static struct kw_txn_options new_options(void) {
                                      .hop_script = kw_lua_embedded_hop_script(),
                                      .read_script = kw_lua_embedded_read_script(),
                                      .timeout_us = TIMEOUT_US,
-                                     .max_hops = world.max_hops,
+                                     .runner = kw_lua_embedded_runner(),
+                                     .replayed_hops = world.replayed_hops,
                                      .durable = world.durable};
     snprintf(options.name, sizeof(options.name), "run%u", ++world.run_count);
     return options;
@@ -845,6 +847,7 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
     }
     if (is_step(message, "apply"))
         totals.early_releases += kw_txn_step_command_count(KW_CONTAINER_OF(call, struct kw_txn_step, call)) == 0;
+    if (call->script && call->script->function) totals.runner_hops++;
     run->has_verified |= is_step(message, "verify");
     world.hops_forever |= call->request.len > (world.loops ? MAX_LOOP_STEP_BYTES : MAX_STEP_BYTES);
     if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
@@ -1283,7 +1286,9 @@ static void create_world(unsigned seed) {
     /* A limiter can find a later time only if another one overtakes it on the way to its undeclared key. */
     for (size_t i = 0; i < 3 && seed % 18 == 8; i++)
         world.clients[i] = (struct client){UNDECLARED, keys[1 + i], keys[4], .start_us = after(4 * MS)};
-    if (world.loops == LONG_LOOPS) world.max_hops = MIN_HOP_LIMIT + seed / 18 % 2; /* stops it on either shard */
+    /* The switch to the runner can meet any state of a loop's deferred writes. */
+    if (world.loops == LONG_LOOPS || (world.loops && seed % 4 == 3))
+        world.replayed_hops = MIN_REPLAYED_HOPS + seed / 18 % (world.loops == SORTED_LOOPS ? 40 : 6);
     world.retries_once = seed % 13 > 2;
     world.restarts = seed % 5 < 2;
     world.loses_last_steps = seed % LAST_STEP_PERIOD == LAST_STEP_PERIOD - 1;
@@ -1369,11 +1374,12 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     print_message("%u evicted locks, records and tombstones were restored\n", totals.restored_keys);
     print_message("Kept replies: %u batches, %u scripts\n", totals.verified_batches, totals.verified_scripts);
     print_message("Marks: %u steps were lost, %u survived\n", totals.lost_by_mark, totals.survived_by_mark);
-    print_message("%u hops have stopped an overdue script\n", totals.overdue_scripts);
+    print_message("%u hops have stopped an overdue script, and %u have used the runner\n", totals.overdue_scripts,
+                  totals.runner_hops);
     print_message("%u steps have only released unwritten slots\n", totals.early_releases);
     if (seed_count < SEEDS) return;
     assert_true(totals.early_releases > 0);
-    assert_true(totals.overdue_scripts > 0);
+    assert_true(totals.overdue_scripts > 0 && totals.runner_hops > 0);
     assert_true(totals.verified_batches > 0 && totals.verified_scripts > 0);
     assert_true(totals.lost_by_mark > 0 && totals.survived_by_mark > 0);
     assert_true(totals.restored_keys > 0);
@@ -1450,8 +1456,8 @@ static void test_every_rule_is_needed(void **state) {
          NONE},
         {"a sorted loop prefetches the current values",
          "if name == 'HGET' and key:find(':sorted$') then return false end", NONE},
-        {"a stopped script runs its deferred writes",
-         "if name == 'RPUSH' and request[3]:find('stops') then return 1 end", NONE},
+        {"a long script runs its deferred writes",
+         "if name == 'RPUSH' and request[3]:find('resumable') then return 1 end", NONE},
         {"a script that hops passes on the writes of those before it",
          "if step == 'hop' and name == 'START' then for i, field in ipairs(request) do "
          "request[i] = field:gsub('\\255\\255\\255\\255', 'none') end end",

@@ -2,6 +2,8 @@
 - name: Check for removed settings
   vars:
     keyway_cluster_removed:
+      cross-slot-max-hops: >-
+        Scripts no longer have a hop limit. To end an endless one, run `keyway-cli transactions abort`.
       move-together-for: >-
         Slots no longer move automatically. To keep related keys on one shard, use a hash tag, a key family or a numbered
         database.

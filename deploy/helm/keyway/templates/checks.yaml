@@ -9,6 +9,7 @@
 
 {{- /* The settings of base/config/removed.c. A pod with one would not start. */}}
 {{- $removed := dict
+  "cross-slot-max-hops" "Scripts no longer have a hop limit. To end an endless one, run `keyway-cli transactions abort`."
   "move-together-for" "Slots no longer move automatically. To keep related keys on one shard, use a hash tag, a key family or a numbered database."
   "mset-atomic" "MSET and MGET are now atomic by default. Set 'consistency strict' instead while proxies of 0.2 remain, or if the cluster is not attached."
   "secret" "Use auth.metaSecret instead."

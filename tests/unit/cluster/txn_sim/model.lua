@@ -21,7 +21,7 @@ local survivors -- has the number of each run that has appended to a key, unless
 local marks, next_mark -- the marks of the steps that have run and were not undone, and that of the next step
 local step_violation -- the first one that a step has caused
 local packed -- the values that cmsgpack.pack() has returned a handle for
-local scripts = {}
+local scripts, runners = {}, {}
 local shard, undo -- of the running step
 local fatal, has_died -- the write that kills its node, and whether the running step has made it
 
@@ -395,9 +395,27 @@ function model.load(sha1, text)
   scripts[sha1] = setfenv(assert(loadstring(text, '=step')), globals)
 end
 
+-- Each shard has a runner of its own. Its coroutines outlive a failover, as if the same node were promoted again. Now
+-- and then, a shard lacks the function, or has lost its coroutines.
+function model.load_runner(sha1, text)
+  local library = setfenv(assert(loadstring('--' .. text, '=runner')), globals)
+  function globals.redis.register_function(definition)
+    runners[shard] = definition.callback
+  end
+  scripts[sha1] = function()
+    if run_count % 101 == 0 then
+      return { err = 'ERR Function not found' }
+    elseif not runners[shard] or run_count % 23 == 0 then
+      library()
+    end
+    return runners[shard]({}, globals.ARGV)
+  end
+end
+
 function model.reset(evictable_locks)
   has_evictable_locks = evictable_locks == 1
   data, versions, watches, packed, txns = {}, {}, {}, {}, {}
+  runners = {}
   backlogs, fatal = { [0] = {}, {}, {} }, nil
   expiries, lifetimes, expired, memory, step_violation = {}, {}, {}, {}, nil
   evicted, doomed, field_expiries, checked_keys = {}, {}, {}, {}
@@ -707,7 +725,7 @@ local function check_write(number, txn)
   end
 end
 
--- A loop over members counts each one, and removes its mark. A long loop pushes before it takes, wherever it stops.
+-- A loop over members counts each one, and removes its mark. A long loop pushes as often as it takes.
 local function check_loops(number, txn)
   for _, key in ipairs({ txn.first, txn.second }) do
     local sorted = data[key .. ':sorted']
@@ -724,7 +742,7 @@ local function check_loops(number, txn)
     end
   end
   local lead = (read_field(txn.second .. ':pushed', number .. ' ') or 0) - (read_field(txn.first .. ':taken', number .. ' ') or 0)
-  if lead ~= 0 and lead ~= 1 then
+  if lead ~= 0 then
     return 'transaction ' .. number .. ' has skipped a write'
   end
 end
@@ -751,7 +769,7 @@ function model.add_result(first, second, reply, writes, is_replicated, sent_us, 
   txns[#txns + 1] = {
     first = first,
     second = second,
-    reply = string.find(reply, 'cross-slot-max-hops', 1, true) and '' or reply,
+    reply = reply,
     writes = writes == 1,
     is_replicated = is_replicated == 1,
     sent_us = sent_us,
