@@ -191,7 +191,8 @@ class Migration(harness.ProxyTest):
                 self.assertNotIn(key, seen, "the key exists on two shards")
                 seen[key] = node
         self.assertEqual(len([key for key in seen if key.startswith(b"k") and key[1:].isdigit()]), KEYS)
-        self.assertEqual([key for key in seen if key.startswith(b"keyway:")], [], "copies are left")
+        # Writers may still be running, and their batches have records on the nodes.
+        self.assertEqual([key for key in seen if key.startswith(b"keyway:") and b"}part:" not in key], [], "copies are left")
         for node in nodes:
             own = next(line for line in node("CLUSTER", "NODES").decode().splitlines() if "myself" in line)
             self.assertNotIn("[", own, "a slot is left open at %s" % node.addr)
