@@ -128,7 +128,6 @@ static void end_phase(struct kw_txn *txn) {
     case KW_PHASE_COPYING: kw_txn_hops_end_copying(txn); break;
     case KW_PHASE_ACQUIRING: kw_txn_acquisition_end_acquiring(txn); break;
     case KW_PHASE_CONFIRMING: kw_txn_acquisition_end_confirming(txn); break;
-    case KW_PHASE_INSPECTING: kw_txn_acquisition_end_inspecting(txn); break;
     case KW_PHASE_VERIFYING: kw_txn_verification_end(txn); break;
     case KW_PHASE_RELEASING_HOME:
     case KW_PHASE_RELEASING: kw_txn_attempt_end_releasing(txn); break;

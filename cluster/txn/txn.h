@@ -13,6 +13,8 @@
  * finish in BEGIN too, if LOCK has returned copies of its other keys. Its writes to those then become a batch.
  * Several scripts can share such a BEGIN (module/txn/hop/merged_scripts.c).
  *
+ * A program that may use undeclared keys either finishes in BEGIN or is undone there, unless it holds the token.
+ *
  * A step that has taken its node down twice is not sent again. Its transaction is parked, and keeps its locks.
  *
  * Each directory uses only those above it in this list:
@@ -29,7 +31,6 @@
 #pragma once
 
 #include "cluster/txn/commit/recovery.h"
-#include "cluster/txn/state/prefix.h"
 #include "cluster/txn/state/reply.h"
 #include "cluster/txn/state/suspicion.h"
 #include "cluster/txn/state/types.h"

@@ -211,10 +211,18 @@ bool kw_script_load(struct kw_script_cache *cache, struct kw_script *script) {
 
 /* ---- Variants */
 
+unsigned kw_script_client_flags(struct kw_script *script) {
+    return script->has_client_flags ? script->client_flags : kw_script_get_facts(script)->flags;
+}
+
 static struct kw_script *add_variant(struct kw_script_cache *cache, struct kw_script *script, struct kw_arg recipe,
                                      struct kw_arg text) {
     struct kw_script *result = kw_script_of_text(cache, text);
     if (result != script && !script->is_function) memcpy(result->origin, script->name, KW_SHA1_HEX);
+    if (result != script && script->text.data) {
+        result->client_flags = kw_script_client_flags(script);
+        result->has_client_flags = true;
+    }
     if (kw_table_find(&script->variants, recipe.data, recipe.len)) return result;
     if (script->variants.count == VARIANTS_MAX) forget_variants(script);
     struct variant *variant = kw_malloc(sizeof(*variant) + recipe.len);
@@ -240,7 +248,7 @@ struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_scr
 }
 
 /* Fills in lua/scripts/txn/embedded.lua, and appends the rest of the hop script. */
-static void emit_runtime(struct kw_script *script, struct kw_str *out) {
+void kw_script_append_runtime(struct kw_script *script, struct kw_str *out) {
     struct kw_arg text = script->text;
     size_t body = kw_shebang_skip(text.data, text.len);
     unsigned flags = kw_script_get_facts(script)->flags;
@@ -266,7 +274,7 @@ struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw
     if (kw_script_get_facts(script)->flags & KW_SCRIPT_UNPARSED) return NULL;
     struct kw_txn_script *runtime = &script->runtime;
     if (!runtime->text.len) {
-        emit_runtime(script, &runtime->text);
+        kw_script_append_runtime(script, &runtime->text);
         add_bytes(cache, script, runtime->text.len, 0);
     }
     if (runtime->text.len > kw_size_limits_safe_argument()) return NULL; /* it has the script's text twice */

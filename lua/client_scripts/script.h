@@ -41,6 +41,8 @@ struct kw_script {
     unsigned command_count; /* when the text was parsed; 0 if it has not been */
     struct kw_table variants;
     char origin[KW_SHA1_HEX + 1]; /* empty unless it is a variant */
+    unsigned client_flags;        /* with `has_client_flags`: see kw_script_client_flags() */
+    bool has_client_flags;
     char *function;               /* owned; the name of the function that it runs, or NULL */
     struct kw_txn_script runtime; /* its text is empty until it is first needed */
     uint64_t runtime_version;
@@ -107,3 +109,12 @@ struct kw_arg kw_script_original(const struct kw_script_cache *cache, struct kw_
  */
 void kw_script_restore_error(const struct kw_script_cache *cache, struct kw_arg sent, struct kw_arg error,
                              struct kw_str *out);
+
+/*
+ * Returns the flags of the client's script or function, of which this may be a variant. A preamble hides from the
+ * parser which keys and commands that uses, but adds none. Never base a permission on these flags.
+ */
+unsigned kw_script_client_flags(struct kw_script *script);
+
+/* Appends the text of kw_script_runtime(), however often the script has run. It must not have KW_SCRIPT_UNPARSED. */
+void kw_script_append_runtime(struct kw_script *script, struct kw_str *out);

@@ -454,6 +454,19 @@ static unsigned check_arguments(struct parser *p, const struct kw_command *cmd, 
     return flags;
 }
 
+/* The module refuses the same calls: see rejects_script() in module/txn/program/hop_call.c. */
+static bool may_be_refused(struct parser *p, const struct kw_command *cmd, unsigned first) {
+    static const char *const names[] = {"migrate",        "move",   "pfdebug", "pfselftest",
+                                        "restore-asking", "select", "swapdb"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++)
+        if (strcmp(cmd->name, names[i]) == 0) return true;
+    for (unsigned nth = 3; first + nth < p->value_count && strcmp(cmd->name, "copy") == 0; nth++) {
+        struct value option = nth_value(p, first, nth);
+        if (option.kind == STRING && kw_arg_is(&option.text, "db")) return true;
+    }
+    return kw_starts_with(cmd->name, strlen(cmd->name), "slowlog");
+}
+
 /* Completes the call from the arguments on the stack. A name that is always nil makes it fail. */
 static void call_command(struct parser *p, struct kw_script_call *call, unsigned first) {
     struct value name = nth_value(p, first, 0), second = nth_value(p, first, 1);
@@ -469,6 +482,10 @@ static void call_command(struct parser *p, struct kw_script_call *call, unsigned
         if (name.kind == STRING) call->cmd = kw_command_resolve(words, second.kind == STRING ? 2 : 1);
         const struct kw_command *cmd = call->cmd ? call->cmd : literal->cmd;
         if (cmd->traits & KW_TRAIT_STATE && cmd->serving->how == KW_SERVE_REJECTED) p->facts->stateful = cmd;
+        if (may_be_refused(p, cmd, first)) {
+            p->flags |= KW_SCRIPT_MAY_BE_REFUSED | KW_SCRIPT_UNDECLARED_KEYS;
+            if (call != p->facts->calls) p->flags |= KW_SCRIPT_MAY_BE_REFUSED_LATE;
+        }
         if (cmd->traits & KW_TRAIT_UNROUTED) p->flags |= KW_SCRIPT_CALLS_UNROUTED;
         p->flags |= check_arguments(p, literal->cmd, first) | (follows_delete ? KW_SCRIPT_USE_AFTER_DELETE : 0);
         p->deleted |= deletes(literal->cmd);

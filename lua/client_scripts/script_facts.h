@@ -49,7 +49,10 @@ enum kw_script_flag {
     KW_SCRIPT_NAMES_QUEUE_WRITE = 1 << 25,
     KW_SCRIPT_NAMES_FLUSH = 1 << 26,          /* likewise for FLUSHALL and FLUSHDB */
     KW_SCRIPT_NAMES_EVENTS_CHANNEL = 1 << 27, /* likewise for KW_EVENTS_CHANNEL */
-    KW_SCRIPT_MEASURES = 1 << 30,             /* the text has the name os, collectgarbage or gcinfo */
+    /* It calls a command that Keyway may refuse, such as SELECT. Such a script also counts as using undeclared keys. */
+    KW_SCRIPT_MAY_BE_REFUSED = 1 << 28,
+    KW_SCRIPT_MAY_BE_REFUSED_LATE = 1 << 29, /* that is not only its first call, so it can follow a write */
+    KW_SCRIPT_MEASURES = 1 << 30,            /* the text has the name os, collectgarbage or gcinfo */
 
     KW_SCRIPT_ANY_KEY = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_USE_AFTER_DELETE | KW_SCRIPT_READS_KEYS,
     KW_SCRIPT_ANY_COMMAND = KW_SCRIPT_ANY_KEY | KW_SCRIPT_NODE_WIDE | KW_SCRIPT_COMPUTED_CALLS,

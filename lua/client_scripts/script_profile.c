@@ -1,13 +1,18 @@
 /* The thresholds at which a script's past calls change how its next one runs. */
 #include "lua/client_scripts/script_profile.h"
 
-#include <limits.h>
 #include <sys/param.h>
 
 #include "cluster/slot.h"
 #include "cluster/txn/txn.h"
 
-enum { PROBATION_RUNS = 8 };
+enum { MAX_RUNS = 8 };
+
+/* A forwarded call that needs another shard wastes a step, and a coordinator costs a local call about as much. */
+enum { REMOTE_PENALTY = 2, REMOTE_THRESHOLD = 8, MAX_REMOTE_SCORE = 16 };
+
+/* A needless token delays other scripts, so a rare need does not count. A steady one doubles the calls that take it. */
+enum { TOKEN_THRESHOLD = 3, MAX_TOKEN_SCORE = 9 };
 
 /* A wrong guess costs one step and a right one saves at least two, so guessing pays off at a hit rate of one third. */
 enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
@@ -24,26 +29,38 @@ enum { SLOW_READ_HOPS = 3, LOCKED_READS = 32 };
 /* A loop that has ended soon after its prefetch gets enough hops to end without one. */
 enum { PREFETCH_DELAY_FACTOR = 4, MAX_PREFETCH_DELAY_HOPS = 256 };
 
-static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
-
 struct kw_script_reach *kw_script_profile_reach(struct kw_script_profile *profile, struct kw_arg first_key) {
     return kw_slot_has_tag(first_key.data, first_key.len) ? &profile->tagged : &profile->untagged;
 }
 
-bool kw_script_profile_needs_token(const struct kw_script_reach *reach, uint64_t now_us) {
-    return reach->runs < PROBATION_RUNS || (reach->remote_us && now_us - reach->remote_us < REMOTE_MEMORY_US);
+bool kw_script_profile_needs_token(const struct kw_script_reach *reach) {
+    return reach->token_calls > 0;
 }
 
-unsigned kw_script_profile_token_levels(const struct kw_script_reach *reach) {
-    return reach->remote_runs < PROBATION_RUNS ? UINT_MAX : reach->levels;
+static void lower(unsigned *score) {
+    if (*score > 0) (*score)--;
 }
 
-void kw_script_profile_record_reach(struct kw_script_reach *reach, const struct kw_txn_summary *summary,
-                                    uint64_t now_us) {
-    if (summary->ran && reach->runs < PROBATION_RUNS) reach->runs++;
-    if (summary->ran && summary->used_remote && reach->remote_runs < PROBATION_RUNS) reach->remote_runs++;
-    if (summary->used_remote) reach->remote_us = now_us;
-    if (summary->levels > reach->levels) reach->levels = summary->levels;
+bool kw_script_profile_tries_forwarding(struct kw_script_reach *reach) {
+    if (reach->token_calls > 0 || reach->remote_score >= REMOTE_THRESHOLD) return false;
+    lower(&reach->remote_score);
+    lower(&reach->token_score);
+    return true;
+}
+
+void kw_script_profile_record_reach(struct kw_script_reach *reach, const struct kw_txn_summary *summary) {
+    if (summary->ran && reach->runs < MAX_RUNS) reach->runs++;
+    if (summary->used_remote)
+        reach->remote_score = MIN(reach->remote_score + REMOTE_PENALTY, MAX_REMOTE_SCORE);
+    else
+        lower(&reach->remote_score);
+
+    if (summary->needed_token && summary->held_token) {
+        reach->token_score = MIN(reach->token_score + 2, MAX_TOKEN_SCORE); /* forwarding may have lowered it by 1 */
+        if (reach->token_score >= TOKEN_THRESHOLD) reach->token_calls = 1U << reach->token_score;
+    } else {
+        lower(summary->held_token ? &reach->token_calls : &reach->token_score);
+    }
 }
 
 bool kw_script_profile_expects_home(const struct kw_script_profile *profile) {

@@ -1,12 +1,9 @@
 /*
  * What one worker has learned from the cross-slot calls of a script.
  *
- * A new script is on probation. The hop script compiles it on every call, and it takes the token in case it needs an
- * undeclared key on another shard. Once it has run, it is embedded in its own copy of the hop script, which the nodes
- * compile once. After several runs on one shard, it is forwarded without a coordinator. A script that does need
- * another shard takes a token until it has not done so for a while. At first, the token covers all keys.
- * After several such calls, it covers as wide a prefix as they have needed. Calls with a hash tag are profiled
- * separately.
+ * Once a script has run, it is embedded in its own copy of the hop script, which the nodes compile once. It is then
+ * forwarded without a coordinator, unless it often needs an undeclared key on another shard. If its calls keep being
+ * undone because they need the token, the next ones take that at once. Calls with a hash tag are profiled separately.
  *
  * If a script declares keys on several shards, the profile also learns which key it uses first, and whether it often
  * finishes after reading on that key's shard. It also learns whether the script can finish on one shard with copies of
@@ -24,10 +21,10 @@ struct kw_txn_summary;
 
 /* Which undeclared keys a script's calls have used. */
 struct kw_script_reach {
-    uint64_t remote_us;   /* when one last needed an undeclared key on another shard; 0: never */
-    unsigned runs;        /* completed runs, saturating at a small limit */
-    unsigned remote_runs; /* those that needed such a key, likewise */
-    unsigned levels;      /* the highest of their kw_txn_summary.levels */
+    unsigned runs;         /* completed runs, saturating at a small limit */
+    unsigned remote_score; /* rises with calls that need one on another shard, and falls with others */
+    unsigned token_score;  /* rises with calls that turn out to need the token, and falls with those that do not */
+    unsigned token_calls;  /* the calls to run with the token before the next try without it */
 };
 
 struct kw_script_profile {
@@ -44,15 +41,14 @@ struct kw_script_profile {
 /* Returns the part of the profile for a call with this first key, which is empty if there is none. */
 struct kw_script_reach *kw_script_profile_reach(struct kw_script_profile *profile, struct kw_arg first_key);
 
-/* Returns true if the script is on probation, or has recently needed an undeclared key on another shard. */
-bool kw_script_profile_needs_token(const struct kw_script_reach *reach, uint64_t now_us);
+/* Returns true if the next call should start with the token. */
+bool kw_script_profile_needs_token(const struct kw_script_reach *reach);
 
-/* Returns the token_levels for the next call. See struct kw_txn_options. */
-unsigned kw_script_profile_token_levels(const struct kw_script_reach *reach);
+/* Returns true if the next call should run without a coordinator. It then counts as one that needs none. */
+bool kw_script_profile_tries_forwarding(struct kw_script_reach *reach);
 
-/* Records a call. It counts as completed if the script compiled and either finished or raised its own error. */
-void kw_script_profile_record_reach(struct kw_script_reach *reach, const struct kw_txn_summary *summary,
-                                    uint64_t now_us);
+/* Records a call with a coordinator. It is completed if the script compiled, and finished or raised its own error. */
+void kw_script_profile_record_reach(struct kw_script_reach *reach, const struct kw_txn_summary *summary);
 
 /* Returns true if a call with keys on several shards is likely enough to only read on its home shard. */
 bool kw_script_profile_expects_home(const struct kw_script_profile *profile);

@@ -104,8 +104,7 @@ static bool needs_names(const struct kw_script_context *context, unsigned flags)
     if (!(flags & KW_SCRIPT_UNDECLARED_KEYS) || context->is_built_in) return false;
     if (kw_families_effect(families) != KW_EFFECT_LEARNED) return kw_families_effect(families) == KW_EFFECT_ANY;
     /* The module renames the arguments, so only a script that may find a key's name in a reply must change. */
-    bool stays_in_tag = context->is_function && !(flags & KW_SCRIPT_NODE_WIDE) && first_key_has_tag(context);
-    return context->facts && !stays_in_tag && !renames_only_arguments(context->facts, context->ns);
+    return context->facts && !renames_only_arguments(context->facts, context->ns);
 }
 
 /* ---- Slots */
@@ -170,16 +169,24 @@ static bool may_reach_other_database(const struct kw_script_context *context) {
     return kw_namespace_shares_slot(kw_slot_of_key(context->args->data, context->args->len));
 }
 
+/* Only a hop can take back what the script has written before such a call. */
+static bool may_be_refused(const struct kw_script_context *context, unsigned flags) {
+    if (!context->facts || context->lacks_module || context->is_built_in) return false;
+    if (flags & KW_SCRIPT_MAY_BE_REFUSED) return true;
+    for (uint64_t rest = is_in_database_0(context) ? 0 : context->facts->called; rest; rest &= rest - 1)
+        if (strcmp(first_command(context->facts, rest)->name, "flushall") == 0) return true;
+    return is_passed_command(context, flags, "select") || is_passed_command(context, flags, "move");
+}
+
 static bool may_leave_slot(const struct kw_script_context *context, const struct kw_script_plan *plan) {
     /* A shard channel keeps its name, so its slot is not that of the database or of a declared key. */
     if (context->ns && may_call_spublish(context, plan->flags)) return true;
+    if (may_be_refused(context, plan->flags)) return true;
     if (!(plan->flags & KW_SCRIPT_UNDECLARED_KEYS) || is_single_slot(context) || context->is_built_in) return false;
     /* A transaction fails such a call. If the script is not in the service, the node may have it from a recent EVAL. */
     if (!context->facts) return context->may_exist && !context->lacks_module && !plan->is_replaced && !plan->names;
-    if (!is_confined_by_tag(context)) return true;
-    /* Without the module, a hash tag means what it does on Redis Cluster. It does for a function's keys too. */
-    if (context->lacks_module) return false;
-    return !context->is_function || plan->flags & KW_SCRIPT_NODE_WIDE || may_reach_other_database(context);
+    /* Without the module, a hash tag means what it does on Redis Cluster. */
+    return !context->lacks_module || !is_confined_by_tag(context);
 }
 
 /* Returns true if the script stays on one node although its database spans several. */

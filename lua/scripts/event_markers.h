@@ -14,6 +14,9 @@
  * The server module publishes these:
  *
  *   defer KEY             Until the next marker, notifications for KEY are internal. Some are announced later.
+ *   tentative             The next notifications come from a step that may be undone. One of these two follows:
+ *   final                 Its writes remain.
+ *   undone                They do not, so its notifications are internal, except for expirations and evictions.
  *   import FIRST-LAST     Notifications for these slots now come from the migration.
  *   imported FIRST-LAST   The node has taken over the slots, so later ones come from clients.
  *   role ROLE             The node is now a "primary" or a "replica".

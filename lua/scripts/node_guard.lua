@@ -24,6 +24,8 @@ local redis = (function(native)
     end
   end
 
+  --#include refusal
+
   local allowed = {} -- the commands that the script has called, as it has spelled them
 
   local function try(...)
@@ -32,7 +34,7 @@ local redis = (function(native)
     if not allowed[command] then
       local name = type(command) == 'string' and lower(command) or ''
       if node_commands[name] then
-        return { err = "ERR A script that is confined to one shard cannot call '" .. name .. "', which needs all shards" }
+        return refuse(native_pcall, "A script that is confined to one shard cannot call '" .. name .. "', which needs all shards")
       elseif sub(name, 1, 3) == 'kw.' then
         -- Returns the server's error for an unknown command.
         return native_pcall('')
@@ -46,7 +48,7 @@ local redis = (function(native)
       -- Nearly all arguments differ from "{db", "<db" and "keyway:" in their third byte.
       local third = type(arg) == 'string' and byte(arg, 3)
       if (third == 98 or third == 121) and is_reserved(arg) and has_reserved_key(...) then
-        return { err = 'ERR The script uses a key name that is reserved for another database or for Keyway.' }
+        return refuse(native_pcall, 'The script uses a key name that is reserved for another database or for Keyway')
       end
     end
     return native_pcall(...)

@@ -68,8 +68,9 @@ static void read_key_specs(struct catalog_entry *entry, struct kw_text_list spec
  * they depend on the node or the time. SELECT must not take the script's later calls out of database 0.
  */
 static bool is_independent_of_caller(struct kw_text name) {
-    static const char *const names[] = {"cluster", "command", "dbsize", "echo",      "info", "keys",   "lastsave",
-                                        "lolwut",  "memory",  "pubsub", "randomkey", "scan", "select", "time"};
+    static const char *const names[] = {"cluster",   "command",  "dbsize", "echo",    "info",
+                                        "keys",      "lastsave", "lolwut", "memory",  "pubsub",
+                                        "randomkey", "scan",     "select", "slowlog", "time"};
     name.len = strcspn(name.data, "|");
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++)
         if (kw_text_is(name, names[i])) return true;

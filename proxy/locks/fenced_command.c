@@ -7,13 +7,17 @@
 #include "base/resp/command.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
+#include "cluster/discovery/size_limits.h"
 #include "cluster/keyspace/name_rule.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/txn/steps/step.h"
 #include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/registry/script_calls.h"
 #include "lua/scripts/embedded.h"
 #include "meta/locks/state/lock.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
 #include "proxy/dispatch/key_mapping.h"
@@ -24,6 +28,7 @@
 #include "proxy/session/handler.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
+#include "proxy/upstream/key_locks.h"
 
 enum { ARGS_MAX = 7000 }; /* limited by the size of the Lua stack */
 
@@ -34,6 +39,7 @@ enum { ARGS_MAX = 7000 }; /* limited by the size of the Lua stack */
 struct rewrite {
     struct kw_session *session;
     struct kw_arg token;
+    unsigned slot;
     struct kw_str record;
     struct kw_str out;
 };
@@ -82,22 +88,82 @@ static void append_command(struct rewrite *rewrite, const struct kw_command *cmd
     kw_command_keys_deinit(&positions);
 }
 
-/* Returns the source of the called script or function. If it is unknown, returns a script that returns the error. */
-static struct kw_arg find_script(struct kw_script_cache *cache, const struct kw_command *cmd, struct kw_arg name) {
-    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return name;
+/* Returns the called script or function, or NULL if it is unknown. */
+static struct kw_script *find_script(struct kw_script_cache *cache, const struct kw_command *cmd, struct kw_arg name) {
+    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return kw_script_of_text(cache, name);
     bool is_digest = cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
-    const struct kw_script *script = kw_functions_as_script(cache, is_digest ? kw_script_of_digest(cache, name)
-                                                                             : kw_script_of_function(cache, name));
-    return script ? script->text : kw_arg_of(is_digest ? KW_LUA_NO_SCRIPT : kw_lua_wrappers_no_function);
+    return kw_functions_as_script(cache,
+                                  is_digest ? kw_script_of_digest(cache, name) : kw_script_of_function(cache, name));
+}
+
+/* Returns true if the script could write and then need a key on another shard, or make a call that Keyway refuses. */
+static bool may_stop_halfway(const struct kw_session *session, struct kw_script *script) {
+    const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
+    unsigned causes = KW_SCRIPT_MAY_BE_REFUSED;
+    if (!ns || !kw_namespace_is_single_slot(ns)) causes |= KW_SCRIPT_UNDECLARED_KEYS;
+    return kw_script_client_flags(script) & causes &&
+           !kw_shebang_declares_no_writes(script->text.data, script->text.len);
+}
+
+/* The server itself reports an error in the shebang. The hop script has the client's text twice. */
+static bool can_run_in_hop(const struct kw_session *session, struct kw_script *script) {
+    struct kw_str error = {0};
+    bool is_valid = kw_shebang_check(script->text.data, script->text.len, &error);
+    kw_str_deinit(&error);
+    if (!is_valid || kw_script_get_facts(script)->flags & KW_SCRIPT_UNPARSED) return false;
+    return script->text.len < kw_size_limits_safe_argument() / 8 && !kw_key_locks_lack_module(session->worker);
+}
+
+/*
+ * Runs the script as a forwarded hop, which undoes it if it cannot finish on this node. `args` starts with the valid
+ * number of keys. See lua/scripts/txn/hop.lua for the arguments, and for why the call needs a key.
+ */
+static void append_hop(struct rewrite *rewrite, struct kw_script *script, const struct kw_arg *args, size_t count,
+                       size_t key_count) {
+    enum { HOP_ARGS = 4 };
+    struct kw_session *session = rewrite->session;
+    struct kw_str *out = &rewrite->out, text = {0};
+    const struct kw_arg record = {rewrite->record.data, rewrite->record.len};
+    const struct kw_txn_forwarded request = {
+        .name = "fenced",
+        .sha1 = script->name,
+        .slot = rewrite->slot,
+        .resp = kw_session_resp(session),
+        .max_bytes = kw_server_limits(session->worker->server)->cross_slot_max_bytes,
+        .needs_memory = !kw_shebang_has_flag(script->text.data, script->text.len, "allow-oom"),
+        .in_database_0 = session->pipeline.database == 0,
+        .is_confined = true};
+    const struct kw_arg *keys = key_count > 0 ? args + 1 : &record;
+    if (key_count == 0) key_count = 1;
+
+    kw_str_printf(&text, "%s ", kw_lua_fenced_check);
+    kw_script_append_runtime(script, &text);
+    kw_resp_command_start(out, 2 + key_count + 1 + HOP_ARGS + count + 1, "EVAL");
+    kw_str_resp_bulk(out, text.data, text.len);
+    kw_str_resp_count(out, key_count + 1);
+    kw_resp_command_append_args(out, keys, key_count);
+    kw_str_resp_bulk(out, record.data, record.len);
+    kw_txn_step_append_forwarded(out, &request);
+    kw_str_resp_text(out, "EVALSHA");
+    kw_str_resp_bulk(out, script->name, KW_SHA1_HEX);
+    kw_resp_command_append_args(out, args, count);
+    kw_str_resp_bulk(out, rewrite->token.data, rewrite->token.len);
+    kw_str_deinit(&text);
 }
 
 /* The fencing check runs first, before the keyspace and ACL preambles. */
 static void append_script(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc) {
-    struct kw_arg text = find_script(rewrite->session->worker->scripts.cache, cmd, argv[1]);
+    struct kw_script *script = find_script(rewrite->session->worker->scripts.cache, cmd, argv[1]);
     struct kw_str checked = {0};
     long long key_count = 0;
     (void)kw_arg_int(&argv[2], &key_count);
+    if (script && may_stop_halfway(rewrite->session, script) && can_run_in_hop(rewrite->session, script)) {
+        append_hop(rewrite, script, argv + 2, argc - 2, (size_t)key_count);
+        return;
+    }
+    const char *missing = cmd->traits & KW_TRAIT_SCRIPT_DIGEST ? KW_LUA_NO_SCRIPT : kw_lua_wrappers_no_function;
+    struct kw_arg text = script ? script->text : kw_arg_of(missing); /* which returns the error */
     size_t body = kw_shebang_skip(text.data, text.len);
     kw_str_append(&checked, text.data, body);
     kw_str_printf(&checked, "%s ", kw_lua_fenced_check);
@@ -122,7 +188,8 @@ static const char *wrap_error(const struct kw_command *cmd, const struct kw_arg 
 
 bool kw_fenced_command_rewrite(struct kw_session *session, const struct kw_fencing_token *fencing_token, unsigned slot,
                                struct kw_str *frames, struct kw_str *reason) {
-    struct rewrite rewrite = {.session = session, .token = {fencing_token->number.data, fencing_token->number.len}};
+    struct rewrite rewrite = {
+        .session = session, .token = {fencing_token->number.data, fencing_token->number.len}, .slot = slot};
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
     size_t argc;
     kw_token_gate_record_name(&rewrite.record, &(struct kw_arg){fencing_token->lock.data, fencing_token->lock.len},

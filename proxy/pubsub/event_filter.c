@@ -43,6 +43,7 @@ void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification 
     }
     notification->awaits_release = filter->hold_deadline_us && (restores || kw_arg_equals(*event, "new"));
     notification->awaits_slots = kw_slot_set_has(&filter->foreign, slot_of(notification));
+    notification->is_tentative = filter->is_tentative && !is_expiration_or_eviction(event);
     filter->needs_slots |= notification->awaits_slots;
     if (filter->head) {
         filter->tail->next = notification;
@@ -81,6 +82,14 @@ static void release(struct kw_event_filter *filter, struct kw_arg keys) {
     filter->hold_deadline_us = 0;
 }
 
+static void end_tentative(struct kw_event_filter *filter, bool is_undone) {
+    for (struct kw_notification *queued = filter->head; filter->is_tentative && queued; queued = queued->next) {
+        queued->dropped |= queued->is_tentative && is_undone;
+        queued->is_tentative = false;
+    }
+    filter->is_tentative = false;
+}
+
 static void end_marker(struct kw_event_filter *filter) {
     filter->muted = false;
     kw_str_deinit(&filter->deferred);
@@ -107,6 +116,12 @@ void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *m
     }
     if (kw_arg_equals(verb, "import") || kw_arg_equals(verb, "imported")) {
         mark_import(filter, operand, kw_arg_equals(verb, "imported"));
+        return;
+    }
+    if (kw_arg_equals(verb, "tentative") || kw_arg_equals(verb, "final") || kw_arg_equals(verb, "undone")) {
+        end_tentative(filter, kw_arg_equals(verb, "undone"));
+        filter->is_tentative = kw_arg_equals(verb, "tentative");
+        filter->tentative_deadline_us = now_us + MARKER_TIMEOUT_US;
         return;
     }
     if (kw_arg_equals(verb, "role")) {
@@ -144,6 +159,7 @@ void kw_event_filter_set_slots(struct kw_event_filter *filter, const struct kw_t
 
 bool kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us) {
     if (now_us >= filter->end_deadline_us) end_marker(filter);
+    if (now_us >= filter->tentative_deadline_us) end_tentative(filter, false);
     /* A hold that delays nothing may last, because a frozen node restores its batch when it resumes. */
     if (filter->hold_deadline_us && !filter->head) filter->hold_deadline_us = now_us + MARKER_TIMEOUT_US;
     if (!filter->hold_deadline_us || now_us < filter->hold_deadline_us) return true;
@@ -152,7 +168,8 @@ bool kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us) {
 }
 
 struct kw_notification *kw_event_filter_next(struct kw_event_filter *filter) {
-    while (filter->head && !filter->head->awaits_release && !filter->head->awaits_slots) {
+    while (filter->head && !filter->head->awaits_release && !filter->head->awaits_slots &&
+           !filter->head->is_tentative) {
         struct kw_notification *first = filter->head;
         filter->head = first->next;
         if (!first->dropped) return first;

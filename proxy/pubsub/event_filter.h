@@ -23,11 +23,13 @@ struct kw_event_filter {
     struct kw_slot_set foreign;          /* the slots that the node neither owned nor imported at its last reply */
     bool needs_slots;                    /* a queued notification waits for kw_event_filter_set_slots() */
     bool muted;
-    bool is_replica;           /* its notifications repeat those of its primary */
-    char alias[16];            /* the EVENT of an "as" marker, or "" */
-    struct kw_str deferred;    /* owned; the KEY of a "defer" marker, or empty */
-    uint64_t end_deadline_us;  /* when `muted`, `alias` and `deferred` lapse */
-    uint64_t hold_deadline_us; /* 0 unless a "hold" marker is in effect */
+    bool is_tentative;              /* a "tentative" marker is in effect */
+    bool is_replica;                /* its notifications repeat those of its primary */
+    char alias[16];                 /* the EVENT of an "as" marker, or "" */
+    struct kw_str deferred;         /* owned; the KEY of a "defer" marker, or empty */
+    uint64_t end_deadline_us;       /* when `muted`, `alias` and `deferred` lapse */
+    uint64_t tentative_deadline_us; /* when `is_tentative` does */
+    uint64_t hold_deadline_us;      /* 0 unless a "hold" marker is in effect */
 };
 
 /* Frees the queued notifications. */

@@ -42,7 +42,7 @@ struct kw_notification {
 
     /* For event_filter.c. */
     struct kw_notification *next;
-    bool awaits_release, awaits_slots, dropped;
+    bool awaits_release, awaits_slots, is_tentative, dropped;
 
     size_t frame_len;
     char frame[];

@@ -1,7 +1,6 @@
 /* Builds jobs from cross-slot commands, scripts, EXEC and WATCH. Wrapped scripts: see module/txn/hop/hop.h. */
 #include "proxy/txn/cross_slot.h"
 
-#include <limits.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -207,10 +206,12 @@ static void note_queue_uses(struct kw_txn_program *program, const struct kw_scri
 static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct kw_script *script, bool read_only,
                        const struct kw_arg *args, size_t count) {
     struct kw_txn_program *program = &job->program;
-    unsigned flags = kw_script_get_facts(script)->flags;
-    bool may_leave_slots = flags & KW_SCRIPT_UNDECLARED_KEYS;
+    unsigned flags = kw_script_get_facts(script)->flags, client_flags = kw_script_client_flags(script);
+    /* A shard channel is locked like an undeclared key. */
+    bool is_open = client_flags & (KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_NAMES_SPUBLISH);
     job->expects_reads = (job->expects_reads || program->source_count == 0) && !(flags & KW_SCRIPT_NAMES_WRITE);
-    program->has_undeclared |= may_leave_slots;
+    program->is_open |= is_open;
+    program->has_undeclared |= is_open || flags & KW_SCRIPT_UNDECLARED_KEYS;
     job->is_node_wide |= (flags & KW_SCRIPT_NODE_WIDE) != 0;
     job->may_publish |= (flags & (KW_SCRIPT_NAMES_PUBLISH | KW_SCRIPT_NAMES_SPUBLISH | KW_SCRIPT_COMPUTED_CALLS)) != 0;
     if (flags & KW_SCRIPT_RANDOMSEED) job->client->plan.flags |= KW_REQF_SETS_SEED;
@@ -225,11 +226,15 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     if (program->prefetch_prefix.len == 0)
         append_prefetch_prefix(kw_session_of(job->client->pipeline), kw_txn_program_first_key(program),
                                &program->prefetch_prefix);
-    if (!may_leave_slots) return;
+    if (!is_open) return;
+    if (client_flags & KW_SCRIPT_MAY_BE_REFUSED_LATE && !read_only) {
+        job->token_refusal =
+            "ERR The script needs several shards, and has a call of SELECT, MOVE or another command that "
+            "Keyway may refuse after the script has written. Nothing was changed. Remove that call, "
+            "or give the keys a common hash tag.";
+    }
     const struct kw_script_reach *reach = kw_script_profile_reach(&script->profile, kw_txn_program_first_key(program));
-    job->takes_token |= kw_script_profile_needs_token(reach, kw_worker_now_us(worker));
-    if (job->token_levels < kw_script_profile_token_levels(reach))
-        job->token_levels = kw_script_profile_token_levels(reach);
+    job->takes_token |= kw_script_profile_needs_token(reach);
 }
 
 /*
@@ -242,8 +247,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     if (!kw_command_runs_script(call->cmd)) return false;
     struct kw_script *script = script_of_call(worker->scripts.cache, call->cmd, call->argv[1]);
     if (!script) return false;
-    const struct kw_script_reach *reach = kw_script_profile_reach(&script->profile, call->argv[3]);
-    if (kw_script_profile_needs_token(reach, kw_worker_now_us(worker))) return false;
+    if (!kw_script_profile_tries_forwarding(kw_script_profile_reach(&script->profile, call->argv[3]))) return false;
     if (kw_key_locks_lack_module(worker)) return false;
     if (!worker->server->may_lock_known) return false; /* a coordinator waits for that before the first write */
     if (session->pipeline.tracking && !kw_command_accepts_newer()) return false; /* it would track only the first key */
@@ -255,14 +259,11 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
     char name[KW_TXN_NAME_SIZE];
     kw_txn_setup_name(worker, kw_durable_resolve(worker, call->durability, session->pipeline.durability), name);
-    struct kw_str prefix = {0};
-    append_prefetch_prefix(session, call->argv[3], &prefix);
     const struct kw_txn_forwarded request = {.name = name,
                                              .sha1 = script->name,
                                              .slot = slot,
                                              .resp = kw_session_resp(session),
                                              .max_bytes = kw_server_limits(worker->server)->cross_slot_max_bytes,
-                                             .prefetch_prefix = {prefix.data, prefix.len},
                                              .read_only = read_only,
                                              .in_database_0 =
                                                  !kw_namespace_database_of(call->argv[3].data, call->argv[3].len),
@@ -274,22 +275,17 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     kw_str_resp_count(frame, 1);
     kw_str_resp_bulk(frame, call->argv[3].data, call->argv[3].len);
     kw_txn_step_append_forwarded(frame, &request);
-    kw_str_deinit(&prefix);
     kw_str_resp_text(frame, verb);
     kw_str_resp_bulk(frame, script->name, KW_SHA1_HEX);
     kw_resp_command_append_args(frame, call->argv + 2, call->argc - 2);
     return true;
 }
 
-/*
- * Returns the rest of an error with this code if it ends with the transaction's name. A script can return any error. If
- * it guesses that name, the coordinator finds no record.
- */
-static struct kw_arg parse_handoff(struct kw_arg line, const char *code, struct kw_arg name) {
-    size_t skip = strlen(code);
-    bool matches = line.len >= skip + name.len && kw_starts_with(line.data, line.len, code) &&
-                   memcmp(line.data + line.len - name.len, name.data, name.len) == 0;
-    return matches ? (struct kw_arg){line.data + skip, line.len - skip} : (struct kw_arg){0};
+/* A script can return any error, but does not know the name of its transaction. */
+static bool asks_for_coordinator(struct kw_arg error, struct kw_arg name) {
+    static const char code[] = "-KWRESTART ";
+    if (!kw_starts_with(error.data, error.len, code) || error.len < strlen(code) + strlen("\r\n")) return false;
+    return kw_arg_same((struct kw_arg){error.data + strlen(code), error.len - strlen(code) - strlen("\r\n")}, name);
 }
 
 /* The request stays in its pipeline as if it were parked, so that later requests for its slot wait for it. */
@@ -302,39 +298,24 @@ static void submit_to_scheduler(struct kw_request *req, struct kw_txn_job *job) 
     kw_txn_job_start(worker, job);
 }
 
-/* How a wrapped script has asked for a coordinator: after it has committed, or before it has changed anything. */
-enum handoff { NO_HANDOFF, SUSPENDED, RESTARTS };
-
-/* Sets `*id` only for a suspended script. */
-static enum handoff read_handoff(struct kw_arg line, struct kw_arg name, struct kw_arg *id) {
-    if (parse_handoff(line, "-KWRESTART ", name).data) return RESTARTS;
-    struct kw_arg rest = parse_handoff(line, "-KWSUSPENDED ", name);
-    if (!rest.data || !kw_txn_id_parse(rest).is_valid) return NO_HANDOFF;
-    *id = rest;
-    return SUSPENDED;
-}
-
 bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size_t len) {
     struct kw_worker *worker = req->pipeline->worker;
     if (len < 4 || memcmp(error, "-KW", 3) != 0) return false;
-    struct kw_arg line = {error, len - 2}, *argv = NULL;
+    struct kw_arg *argv = NULL;
     struct kw_arg frame = {req->frame.chunk->data + req->frame.off, req->frame.len};
     size_t argc = kw_request_parser_next_argv(&frame, &argv);
     const struct kw_arg *call = argv + KW_WRAPPED_CALL_ARG;
     struct kw_txn_job job = {.program.resp = kw_request_resp(req), .client = req};
-    enum handoff handoff = read_handoff(line, kw_txn_step_forwarded_name(argv[WRAPPED_REQUEST_ARG]), &job.resumed_id);
+    bool restarts =
+        asks_for_coordinator((struct kw_arg){error, len}, kw_txn_step_forwarded_name(argv[WRAPPED_REQUEST_ARG]));
     struct kw_script *script = kw_script_of_digest(worker->scripts.cache, call[1]); /* it may have been flushed */
     if (!script->text.data && !kw_script_is_loaded(worker->scripts.cache, script)) script = NULL;
-    bool resumes = script && handoff != NO_HANDOFF;
+    bool resumes = script && restarts;
     if (resumes) {
         add_script(worker, &job, script, kw_arg_is(&call[0], "EVALSHA_RO"), call + 2, argc - KW_WRAPPED_CALL_ARG - 2);
         submit_to_scheduler(req, &job);
-    } else if (handoff == RESTARTS) {
+    } else if (restarts) {
         kw_request_reply_error(worker, req, "%s", KW_NOSCRIPT_ERROR);
-    } else if (handoff == SUSPENDED) {
-        kw_request_reply_error(worker, req,
-                               "INDOUBT The script was flushed while it was running. It will finish, but its reply is "
-                               "lost. Do not repeat it.");
     }
     kw_free(argv);
     return resumes;
@@ -356,10 +337,7 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
     } else {
         kw_txn_program_add_command(&job->program, cmd, argv, argc);
         job->may_publish |= cmd->serving->how == KW_SERVE_PUBLISH;
-        if (kw_command_has_sort_patterns(cmd, argv, argc)) {
-            job->takes_token = true;
-            job->token_levels = UINT_MAX;
-        }
+        job->takes_token |= kw_command_has_sort_patterns(cmd, argv, argc);
     }
     kw_str_deinit(&reply);
 }

@@ -39,13 +39,8 @@ TRANSFER = """local amount = tonumber(ARGV[1])
 redis.call('INCRBY', KEYS[1], -amount * (#KEYS - 2))
 for i = 2, #KEYS - 1 do redis.call('INCRBY', KEYS[i], amount) end
 return redis.call('INCR', KEYS[#KEYS])"""
-# Two of these can deadlock when they first leave their shards. The victim's call fails, and it gives the money back.
 UNDECLARED_TRANSFER = """redis.call('DECRBY', KEYS[1], ARGV[1])
-local reply = redis.pcall('INCRBY', ARGV[2], ARGV[1])
-if type(reply) == 'table' then
-  redis.call('INCRBY', KEYS[1], ARGV[1])
-  return reply
-end
+redis.call('INCRBY', ARGV[2], ARGV[1])
 return redis.call('INCR', ARGV[3])"""
 READ = "local all = {} for i = 1, #KEYS do all[i] = redis.call('GET', KEYS[i]) end return all"
 LOCAL_TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
@@ -127,13 +122,13 @@ class Teller(Client):
         elif kind == "undeclared":
             commands = [("EVAL", UNDECLARED_TRANSFER, 1, source, amount, target, counter)]
         else:
-            # After some runs in one slot, a new script no longer takes the token. With few accounts, deadlocks are likely.
+            # After some runs in one slot, a new script is forwarded. With few accounts, two often need each other's keys.
             source, target = self.rng.sample(ACCOUNTS[0][:4:2], 2)
             script = "%s -- %d" % (UNDECLARED_TRANSFER, self.rng.getrandbits(48))
             if not self.send(*[("EVAL", script, 1, target + "x", 0, target + "x", target + "x")] * WARM_UP_RUNS):
                 return
             commands = [("EVAL", script, 1, source, amount, target, counter)]
-        reply = self.request(kind, commands, ("DEADLOCK",))
+        reply = self.request(kind, commands)
         count = reply[-1] if isinstance(reply, list) else reply
         self.checker.counted(0, self.number, outcome_of(reply), count if isinstance(count, int) else None)
 

@@ -405,7 +405,8 @@ static int fake_ReplyWithStringBuffer(rm_context *c, const char *bytes, size_t l
     return count_reply(0);
 }
 static int fake_ReplyWithLongLong(rm_context *c, long long number) { return count_reply(0); }
-static int fake_ReplyWithArray(rm_context *c, long length) { return count_reply(length); }
+static int fake_ReplyWithArray(rm_context *c, long length) { return count_reply(length < 0 ? 1000000 : length); } /* -1 postpones it */
+static void fake_ReplySetArrayLength(rm_context *c, long length) { server.replies_due += length - 1000000; }
 static int fake_ReplyWithMap(rm_context *c, long length) { return count_reply(2 * length); }
 static int fake_ReplyWithSet(rm_context *c, long length) { return count_reply(length); }
 static int fake_ReplyWithNull(rm_context *c) { return count_reply(0); }

@@ -126,7 +126,7 @@ class FaultTest(harness.ProxyTest):
             "MULTI": multi(("DECRBY", self.a, 30), ("INCRBY", self.b, 30)),
             "script": [("EVAL", TRANSFER, 2, self.a, self.b)],
             "script in hops": multi(("EVAL", TRANSFER, 2, self.a, self.b)),  # inside MULTI, it gets no copies
-            "undeclared key": [("EVAL", UNDECLARED_TRANSFER, 1, self.a, self.b)],
+            "undeclared key": [self.with_token(UNDECLARED_TRANSFER, self.a, self.b)],
         }
         self.c = self.client()
         self.coordinator = None
@@ -134,6 +134,11 @@ class FaultTest(harness.ProxyTest):
         for commands in self.transfers.values():
             self.c.pipeline(commands)  # loads the scripts, which would otherwise take a step of its own
         self.reset()
+
+    def with_token(self, script, key, *args):
+        """Returns a call that takes the token at once, because it declares too many keys to run on copies."""
+        unused = [self.cluster.key(OTHER, "unused%d" % number) for number in range(16)]
+        return ("EVAL", script, 1 + len(unused), key, *unused, *args)
 
     def reset(self):
         self.c.ok("DEL", self.a, *self.c.ok("KEYS", "*"))  # FLUSHALL would briefly delay new transactions

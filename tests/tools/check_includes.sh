@@ -22,7 +22,7 @@ module/lease module/batch/protocol
 module/batch/node
 module/txn/node module/mover
 module/txn/step
-module/txn/locks
+module/txn/locks module/txn/undo
 module/txn/hop
 module/txn/emulator
 module/txn/program

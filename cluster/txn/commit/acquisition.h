@@ -5,4 +5,3 @@
 
 void kw_txn_acquisition_end_acquiring(struct kw_txn *txn);
 void kw_txn_acquisition_end_confirming(struct kw_txn *txn);
-void kw_txn_acquisition_end_inspecting(struct kw_txn *txn);

@@ -12,7 +12,6 @@
 #include <string.h>
 
 #include "cluster/txn/commit/phase.h"
-#include "cluster/txn/state/prefix.h"
 #include "cluster/txn/state/reply.h"
 #include "cluster/txn/steps/outcome.h"
 #include "cluster/txn/wire/error.h"
@@ -58,7 +57,6 @@ static void reset_hops(struct kw_txn_hops *hops) {
     kw_txn_state_rewind_hops(hops);
     hops->has_written = false;
     hops->locked_on_demand = false;
-    hops->deadlocked = false;
     hops->takes_lock = false;
     hops->was_lost = false;
     hops->nonce[0] = '\0';
@@ -116,6 +114,12 @@ static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const char *re
     return KW_PHASE_FINISHED;
 }
 
+/* Returns true if the first hop is certain to be suspended, or could not start over because its watches are gone. */
+static bool needs_token_at_once(const struct kw_txn *txn) {
+    if (!txn->program.is_open) return false;
+    return txn->options.client_watches || (txn->summary.distributed && !txn->options.copies_keys);
+}
+
 static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
     struct kw_txn_options *options = &txn->options;
     KW_ASSERT(txn->attempt.can_lock);
@@ -127,10 +131,12 @@ static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
 
     txn->tries_reads = false;
     txn->summary.gave_up_reading = txn->failed_reads >= MAX_FAILED_READS;
-    /* It could not start over after a deadlock, because its watches are gone by then. */
-    if (options->client_watches && txn->program.has_undeclared) options->takes_token = true;
-    txn->attempt.has_token = options->takes_token && !txn->token_failed;
-    txn->attempt.token_len = kw_txn_prefix_of_token(txn).len;
+    options->takes_token |= needs_token_at_once(txn);
+    if (options->takes_token && options->token_refusal) {
+        kw_txn_reply_error(txn, "", options->token_refusal);
+        return KW_PHASE_FINISHED;
+    }
+    txn->summary.held_token = txn->attempt.has_token = options->takes_token;
     txn->attempt.locks_home = options->client_watches;
     txn->attempt.copies_keys = options->copies_keys && !options->takes_token && txn->summary.distributed;
     return KW_PHASE_LOCKING;
@@ -144,8 +150,7 @@ static void set_id(struct kw_txn *txn) {
     const struct kw_txn_id_fields fields = {.start_ms = start_ms,
                                             .deadline_ms = deadline_ms,
                                             .home_slot = txn->home_slot,
-                                            .has_token = txn->attempt.has_token,
-                                            .excludes_all = txn->attempt.token_len == 0};
+                                            .has_token = txn->attempt.has_token};
     kw_txn_id_format(txn->id, &fields, txn->options.name, txn->summary.attempts);
 }
 
@@ -249,6 +254,15 @@ static bool should_split(const struct kw_txn *txn) {
     return txn->options.is_merged && !is_transient(txn) && !may_have_run(txn);
 }
 
+/* A script on copies is rejected if any of its shards is full. In hops, it can still delete keys, as on one server. */
+static void handle_node_error(struct kw_txn *txn) {
+    bool runs_on_found_keys = txn->restarts > 0 && !txn->attempt.has_token && txn->attempt.can_lock;
+    if (runs_on_found_keys && kw_resp_is_error(txn->detail.data, txn->detail.len, "OOM") && !txn->options.token_refusal)
+        txn->options.takes_token = true;
+    else
+        kw_txn_reply_node_error(txn);
+}
+
 void kw_txn_attempt_abort(struct kw_txn *txn) {
     static const char replaced[] =
         "A node failed during this transaction. Nothing was changed. Keyway has not repeated "
@@ -265,7 +279,7 @@ void kw_txn_attempt_abort(struct kw_txn *txn) {
     case KW_STATUS_NOMODULE: txn->options.lacks_module = true; break;
     case KW_STATUS_EVICTING: txn->lock_failure = kw_txn_outcome_lock_failure(txn->status); break;
     case KW_STATUS_CHANGED: kw_txn_reply_watch_failed(txn); break;
-    case KW_STATUS_ERROR: kw_txn_reply_node_error(txn); break;
+    case KW_STATUS_ERROR: handle_node_error(txn); break;
     default: break;
     }
     kw_txn_attempt_retry(txn);
@@ -280,8 +294,9 @@ static uint64_t max_pause_us(const struct kw_txn *txn) {
 
 /* Backs off with jitter, so that conflicting transactions do not collide again. */
 static void schedule_attempt(struct kw_txn *txn) {
+    uint64_t pause_us = txn->attempt.has_learned ? 0 : kw_txn_state_random(txn) % max_pause_us(txn);
     txn->attempt.committed = false;
-    kw_txn_phase_enter(txn, KW_PHASE_STARTING, txn->time.now_us + kw_txn_state_random(txn) % max_pause_us(txn));
+    kw_txn_phase_enter(txn, KW_PHASE_STARTING, txn->time.now_us + pause_us);
 }
 
 static void end_releasing_home(struct kw_txn *txn) {

@@ -23,13 +23,11 @@ static void check_invariants(const void *object) {
     KW_ASSERT(hops->cursor <= txn->program.command_count && !hops->segment_count == !hops->segments.len);
     KW_ASSERT(!attempt->distributed || attempt->can_lock);
     KW_ASSERT(!hops->takes_lock || hops->locked_on_demand);
-    KW_ASSERT(!hops->deadlocked || hops->has_written);
     KW_ASSERT(!txn->recovering || txn->replied);
     /* Only the original coordinator starts an attempt, and each attempt commits at most once. */
     if (phase & (PHASE(STARTING) | PHASE(LOCKING) | PHASE(BEGINNING)))
         KW_ASSERT(!txn->recovering && !attempt->committed);
-    if (phase & (PHASE(HOPPING) | PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(INSPECTING)))
-        KW_ASSERT(txn->program.needs_hops);
+    if (phase & (PHASE(HOPPING) | PHASE(ACQUIRING) | PHASE(CONFIRMING))) KW_ASSERT(txn->program.needs_hops);
     if (phase & PHASE(COPYING)) KW_ASSERT(txn->hops.copy);
     if (phase & PHASE(LOCKING)) KW_ASSERT(attempt->can_lock);
     if (phase & PHASE(RELEASING_HOME)) KW_ASSERT(attempt->committed);
@@ -38,9 +36,8 @@ static void check_invariants(const void *object) {
 }
 
 static const struct kw_sm txn_sm = {
-    /* A resumed transaction starts with APPLYING or HOPPING, and a recovery with RESOLVING. */
-    .next[KW_PHASE_STARTING] = PHASE(STARTING) | PHASE(READING) | PHASE(LOCKING) | PHASE(BEGINNING) | PHASE(APPLYING) |
-                               PHASE(HOPPING) | PHASE(RESOLVING),
+    /* A recovery starts with RESOLVING. */
+    .next[KW_PHASE_STARTING] = PHASE(STARTING) | PHASE(READING) | PHASE(LOCKING) | PHASE(BEGINNING) | PHASE(RESOLVING),
     .next[KW_PHASE_READING] = PHASE(READING) | PHASE(CHECKING_READS) | RELEASE,
     .next[KW_PHASE_CHECKING_READS] = PHASE(CHECKING_CLIENT) | RELEASE,
     .next[KW_PHASE_LOCKING] = PHASE(CHECKING_CLIENT) | PHASE(BEGINNING) | RELEASE,
@@ -53,8 +50,7 @@ static const struct kw_sm txn_sm = {
                               PHASE(PARKING) | RELEASE,
     .next[KW_PHASE_COPYING] = PHASE(COPYING) | PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
     .next[KW_PHASE_ACQUIRING] = PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(HOPPING) | RELEASE,
-    .next[KW_PHASE_CONFIRMING] = PHASE(CONFIRMING) | PHASE(INSPECTING) | PHASE(HOPPING) | RELEASE,
-    .next[KW_PHASE_INSPECTING] = PHASE(INSPECTING) | PHASE(ACQUIRING) | PHASE(HOPPING) | RELEASE,
+    .next[KW_PHASE_CONFIRMING] = PHASE(CONFIRMING) | PHASE(ACQUIRING) | PHASE(HOPPING) | RELEASE,
     .next[KW_PHASE_VERIFYING] = PHASE(VERIFYING) | RELEASE,
     .next[KW_PHASE_RELEASING_HOME] = RELEASE,
     .next[KW_PHASE_RELEASING] = PHASE(RELEASING) | PHASE(STARTING),
@@ -68,7 +64,7 @@ void kw_txn_phase_enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t pl
     txn->plan_us = plan_us;
     (void)kw_txn_state_random(txn);
     KW_SM_MOVE(&txn_sm, txn, phase, phase);
-    /* Each renewal publishes `wait.holder`. A stale value could close a cycle that is not a deadlock. */
+    /* Each renewal publishes `wait.holder`, for operators and for the deadlock detection of 0.2.0 proxies. */
     if (!kw_txn_awaits_key(txn)) txn->wait.holder[0] = '\0';
 }
 
@@ -110,7 +106,20 @@ static void fail(struct kw_txn *txn) {
     kw_txn_phase_release_home_first(txn);
 }
 
+/*
+ * A parked script that may still need an undeclared key must keep the token. Otherwise, the next holder could lock that
+ * key and wait for one of the parked script's, and a retry would deadlock. That holds up all scripts that need the
+ * token, so one that has not written is aborted instead. No coordinator can be past the hop that its node has parked.
+ */
 static void park(struct kw_txn *txn) {
+    if (kw_txn_state_may_need_token(txn) && !txn->hops.has_written) {
+        kw_txn_reply_error(
+            txn, "ERR ",
+            "A node failed twice while it ran this script, so Keyway has aborted it. Nothing was changed. "
+            "Check the nodes' logs before you call it again.");
+        kw_txn_phase_release_home_first(txn);
+        return;
+    }
     txn->summary.parked = true;
     kw_txn_reply_parked(txn);
     kw_txn_phase_advance(txn, KW_PHASE_PARKING);

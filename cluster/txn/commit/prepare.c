@@ -15,8 +15,6 @@
 #include "cluster/txn/state/reply.h"
 #include "cluster/txn/steps/segment.h"
 
-enum { TOKEN_WAIT_US = 200 * 1000 }; /* for an unavailable token, before the script runs without it */
-
 /* ---- Reading under WATCH */
 
 static void abort_reading(struct kw_txn *txn) {
@@ -72,14 +70,6 @@ void kw_txn_prepare_end_checking_reads(struct kw_txn *txn) {
 
 /* ---- Locking */
 
-/* The token only avoids deadlocks. If its shard is down, the scripts that do not need that shard must keep running. */
-static bool should_drop_token(const struct kw_txn *txn) {
-    if (!txn->attempt.has_token || kw_txn_status_is_contended(txn->status)) return false;
-    bool is_rejected = txn->status >= KW_STATUS_NOMODULE;
-    uint64_t stalled_us = txn->time.now_us - MAX(txn->summary.started_us, txn->summary.overtaken_us);
-    return is_rejected || stalled_us > TOKEN_WAIT_US;
-}
-
 /* A client that has been told that nothing was changed may repeat its request, so this one must not commit anymore. */
 static bool may_commit(const struct kw_txn *txn) {
     return txn->status == KW_STATUS_OK && !txn->replied;
@@ -91,9 +81,6 @@ void kw_txn_prepare_end_locking(struct kw_txn *txn) {
         txn->attempt.distributed = memcmp(&txn->attempt.locked, &no_slots, sizeof(no_slots)) != 0;
         txn->attempt.locking_us = kw_txn_attempt_age_us(txn);
         kw_txn_phase_advance(txn, txn->options.client_watches ? KW_PHASE_CHECKING_CLIENT : KW_PHASE_BEGINNING);
-    } else if (should_drop_token(txn)) {
-        txn->token_failed = true;
-        kw_txn_attempt_retry(txn);
     } else {
         kw_txn_attempt_abort(txn);
     }

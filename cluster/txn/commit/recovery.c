@@ -37,37 +37,17 @@ void kw_txn_recovery_end_check(struct kw_txn *txn) {
     }
 }
 
-static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_program *program,
-                                    const struct kw_txn_options *options, const struct kw_txn_time *time) {
+struct kw_txn *kw_txn_recovery_start(const struct kw_arg *id, unsigned slot, const struct kw_txn_options *options,
+                                     const struct kw_txn_time *time) {
     struct kw_txn_id_fields fields = kw_txn_id_parse(*id);
-    if (!fields.is_valid) return NULL;
-    struct kw_txn *txn = kw_txn_state_new(program, options, time);
+    /* A deadline far in the future comes from a skewed clock. An early recovery is safe. */
+    bool is_early = fields.deadline_ms >= time->wall_ms && fields.deadline_ms <= time->wall_ms + KW_TXN_MAX_DEADLINE_MS;
+    if (!fields.is_valid || is_early) return NULL;
+    struct kw_txn *txn = kw_txn_state_new(&(struct kw_txn_program){.resp = 2}, options, time);
     memcpy(txn->id, id->data, id->len);
     txn->home_slot = fields.home_slot;
     txn->attempt.has_token = fields.has_token;
-    txn->attempt.token_len = fields.excludes_all ? 0 : SIZE_MAX;
     txn->since_ms = fields.start_ms;
-    return txn;
-}
-
-struct kw_txn *kw_txn_recovery_resume(const struct kw_arg *id, struct kw_txn_program *program,
-                                      const struct kw_txn_options *options, const struct kw_txn_time *time) {
-    struct kw_txn *txn = create_for_id(id, program, options, time);
-    if (!txn) return NULL;
-    txn->summary.attempts = 1;
-    txn->since_ms = time->wall_ms;
-    txn->crash.alone_until_us = time->now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
-    kw_txn_recovery_continue_from_record(txn);
-    return txn;
-}
-
-struct kw_txn *kw_txn_recovery_start(const struct kw_arg *id, unsigned slot, const struct kw_txn_options *options,
-                                     const struct kw_txn_time *time) {
-    long long deadline_ms = kw_txn_id_parse(*id).deadline_ms;
-    /* A deadline far in the future comes from a skewed clock. An early recovery is safe. */
-    if (deadline_ms >= time->wall_ms && deadline_ms <= time->wall_ms + KW_TXN_MAX_DEADLINE_MS) return NULL;
-    struct kw_txn *txn = create_for_id(id, &(struct kw_txn_program){.resp = 2}, options, time);
-    if (!txn) return NULL;
     txn->recovering = txn->replied = txn->crash.is_possible = true;
     txn->seen_slot = (uint16_t)slot;
     kw_txn_phase_enter(txn, KW_PHASE_RESOLVING, 0);

@@ -3,10 +3,6 @@
 
 #include "cluster/txn/state/types.h"
 
-/* Continues the committed transaction `id`, which a forwarded script has started. Returns NULL if `id` is malformed. */
-struct kw_txn *kw_txn_recovery_resume(const struct kw_arg *id, struct kw_txn_program *program,
-                                      const struct kw_txn_options *options, const struct kw_txn_time *time);
-
 /*
  * Recovers the transaction `id`, which holds a lock in `slot`, unless its coordinator turns out to be alive. Returns
  * NULL if `id` is malformed or not overdue yet. A recovery has no reply.

@@ -126,6 +126,7 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     program->writes |= writes;
     program->needs_memory |= (cmd->flags & KW_CMD_DENYOOM) != 0;
     program->has_undeclared |= has_patterns;
+    program->is_open |= has_patterns;
     program->needs_script |= (cmd->flags & KW_CMD_MODULE) != 0;
     program->needs_hops |= program->needs_script;
     /* LMOVE and similar commands finish at their destination. Starting there too saves a hop. */

@@ -77,6 +77,7 @@ struct kw_txn_program {
     bool script_writes;  /* some script is allowed to write */
     bool needs_memory;   /* some command is rejected above maxmemory */
     bool has_undeclared; /* some command may use keys that it does not declare */
+    bool is_open;        /* that is not only because of a preamble, so it needs the token in order to hop */
     bool has_condition;  /* some key must be missing */
 };
 

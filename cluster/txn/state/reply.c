@@ -32,7 +32,7 @@ void kw_txn_reply_unless_repeatable(struct kw_txn *txn) {
 
 /*
  * Returns true if a committed transaction is certain to take effect. A failover can lose a first hop that was not
- * expected to commit, and a transaction that has not written can be aborted to break a deadlock.
+ * expected to commit, and a transaction that has not written can be aborted.
  */
 static bool is_irrevocable(const struct kw_txn *txn) {
     return !txn->program.needs_hops || (txn->hops.count > 0 && txn->hops.has_written);

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/txn/state/prefix.h"
 
 struct kw_txn *kw_txn_state_new(struct kw_txn_program *program, const struct kw_txn_options *options,
                                 const struct kw_txn_time *time) {
@@ -22,7 +21,6 @@ struct kw_txn *kw_txn_state_new(struct kw_txn_program *program, const struct kw_
     txn->deadline_ms = KW_TXN_DEADLINE_MS;
     txn->summary.better_home = SIZE_MAX;
     txn->replies = kw_calloc(txn->program.command_count + 1, sizeof(*txn->replies));
-    kw_txn_prefix_find(txn);
     txn->random = time->now_us | 1;
     for (const char *at = options->name; *at; at++) txn->random = (txn->random * 31 + (unsigned char)*at) | 1;
     return txn;
@@ -75,6 +73,16 @@ bool kw_txn_state_has_remote_key(const struct kw_txn *txn, const struct kw_slot_
         unsigned slot = txn->program.keys[i]->slot;
         if (kw_txn_shard(txn, slot) == home) continue;
         if (!except || !kw_slot_set_has(except, slot)) return true;
+    }
+    return false;
+}
+
+/* A recovery does not know what a script can do, and all coordinators must agree, so every script counts. */
+bool kw_txn_state_may_need_token(const struct kw_txn *txn) {
+    if (!txn->attempt.has_token || !txn->program.needs_hops) return false;
+    for (size_t i = txn->hops.cursor; i < txn->program.command_count; i++) {
+        enum kw_txn_kind kind = txn->program.commands[i].kind;
+        if (kind == KW_TXN_SCRIPT || kind == KW_TXN_EMULATED) return true;
     }
     return false;
 }

@@ -8,14 +8,11 @@
 #include "cluster/txn/state/types.h"
 
 /*
- * Scripts that lock undeclared keys wait for them after the commit point, so two of them could deadlock. They first
- * lock a token, which is this name followed by a prefix of all their keys. It excludes wider and narrower tokens.
+ * A transaction waits for an undeclared key while it holds locks, so two such transactions could deadlock. Only the one
+ * that has locked this name may do that. A 0.2.0 proxy appends a key prefix, and the nodes ignore that.
  */
 #define KW_TXN_TOKEN      "keyway:{@@@@}token:"
 #define KW_TXN_TOKEN_SLOT kw_slot_of_key(KW_TXN_TOKEN, sizeof(KW_TXN_TOKEN) - 1)
-
-/* In a record, this precedes the ID that a transaction waits for if it has used a key outside its token's prefix. */
-#define KW_TXN_LEFT_PREFIX_MARK "!"
 
 enum {
     KW_TXN_MAX_DEADLINE_MS = 16000,
@@ -36,7 +33,6 @@ enum kw_txn_phase {
     KW_PHASE_COPYING,    /* writes one part of a large value, and reads the next */
     KW_PHASE_ACQUIRING,  /* locks an undeclared key */
     KW_PHASE_CONFIRMING, /* confirms that the transaction is still running */
-    KW_PHASE_INSPECTING, /* finds what that key's holder is waiting for */
     KW_PHASE_VERIFYING,  /* checks that no recovery has taken over, so that a kept reply counts */
     KW_PHASE_RELEASING_HOME,
     KW_PHASE_RELEASING,
@@ -52,6 +48,7 @@ enum kw_txn_status {
     KW_STATUS_ABORTED,
     KW_STATUS_GONE, /* another coordinator has finished the transaction */
     KW_STATUS_RESTART,
+    KW_STATUS_TOKEN, /* a first hop has stopped before a write that it could not have undone */
     KW_STATUS_WRITE, /* an attempt without locks tried to write */
     KW_STATUS_CONFLICT,
     KW_STATUS_RESERVED,
@@ -129,7 +126,6 @@ struct kw_txn_attempt {
     struct kw_slot_set locked;       /* slots where it may hold locks */
     struct kw_slot_set unapplied;    /* slots with deferred writes that are not known to have run */
     bool can_lock, has_token;
-    size_t token_len;        /* of its token's prefix; SIZE_MAX if that is unknown */
     bool distributed;        /* it took locks before BEGIN */
     bool locks_home;         /* also on the home shard */
     bool copies_keys;        /* see struct kw_txn_options */
@@ -137,6 +133,7 @@ struct kw_txn_attempt {
     enum kw_txn_fate fate;   /* of that BEGIN, according to the node that has replied to RESOLVE */
     bool committed;
     bool retry_after_release;
+    bool has_learned; /* it has found what the next attempt must do differently, so that needs no pause */
 };
 
 /* A shard's suspended run of a long script: see module/txn/hop/coroutine.c. The offsets are in `segments`. */
@@ -168,7 +165,7 @@ struct kw_txn_hops {
     unsigned failures;       /* of the next hop, in case its node loses the count along with its data */
     struct kw_txn_kept kept; /* for the next hop; it has a reply only if that hop may have stored no result */
     bool kept_releases_home; /* that reply's run has deleted the record */
-    bool at_home, has_written, acquired, deadlocked;
+    bool at_home, has_written, acquired;
     bool owes_writes;      /* the script, or a merged one before it, has deferred writes that have not run yet */
     bool used_copy;        /* the last hop has run a call on a copy */
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
@@ -189,13 +186,10 @@ static inline bool kw_txn_cursor_has_ended(const struct kw_str *cursor) {
     return cursor->len > 0 && cursor->data[0] != ',';
 }
 
-/* Conflicts, and deadlock detection while the transaction waits for an undeclared key. */
+/* Conflicts, and the wait for an undeclared key. */
 struct kw_txn_wait {
     uint64_t blocked_us;
-    char holder[KW_TXN_ID_SIZE];    /* the transaction that holds the key; empty if not waiting */
-    char inspected[KW_TXN_ID_SIZE]; /* the current position in the chain of waiting transactions */
-    unsigned chain_length;
-    bool is_victim;
+    char holder[KW_TXN_ID_SIZE]; /* the transaction that holds the key; empty if not waiting */
     bool reserves_home;          /* its BEGIN has last met a lock */
     char winner[KW_TXN_ID_SIZE]; /* the holder that its last attempt has met */
     bool holder_is_parked;
@@ -230,14 +224,14 @@ struct kw_txn {
 
     /* State that carries over between attempts. */
     uint16_t home_slot;
-    struct kw_arg prefix; /* common to all keys that it is known to use; points into the first one */
+    unsigned restarts; /* the attempts that were undone because they needed another key */
     unsigned failed_reads, deadline_ms, reserve_ms;
     long long skew_ms;        /* the home node's clock minus ours */
     const char *lock_failure; /* static; why a node rejected the locks */
     struct kw_str last_error; /* owned; from an unavailable node */
     bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
     bool has_absorbed;        /* see kw_txn_absorb() */
-    bool tries_reads, token_failed, has_moved, watches_consumed;
+    bool tries_reads, has_moved, watches_consumed;
 
     struct kw_txn_attempt attempt;
     struct kw_txn_hops hops;
@@ -286,11 +280,6 @@ static inline struct kw_txn_reply *kw_txn_first_reply(const struct kw_txn *txn, 
     return &txn->replies[step->commands.len ? kw_txn_step_command(step, 0) : txn->hops.cursor];
 }
 
-/* Returns true if the attempt has a token, and has used a key outside that token's prefix. */
-static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
-    return txn->attempt.has_token && txn->prefix.len < txn->attempt.token_len;
-}
-
 /* Returns true once the client's reply is decided, even if it has not been taken. A recovery starts that way. */
 static inline bool kw_txn_has_reply(const struct kw_txn *txn) {
     return txn->replied || txn->reply.len > 0;
@@ -307,7 +296,7 @@ static inline bool kw_txn_is_ending(const struct kw_txn *txn) {
 
 /* Returns true in the phases that wait for the lock of an undeclared key. */
 static inline bool kw_txn_awaits_key(const struct kw_txn *txn) {
-    return txn->phase == KW_PHASE_ACQUIRING || txn->phase == KW_PHASE_CONFIRMING || txn->phase == KW_PHASE_INSPECTING;
+    return txn->phase == KW_PHASE_ACQUIRING || txn->phase == KW_PHASE_CONFIRMING;
 }
 
 static inline uint64_t kw_txn_attempt_age_us(const struct kw_txn *txn) {
@@ -340,6 +329,9 @@ void kw_txn_state_drop_copy(struct kw_txn *txn);
 
 /* Returns true if a key is neither on the home shard nor in one of the slots `except`, which may be NULL. */
 bool kw_txn_state_has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except);
+
+/* Returns true if the attempt holds the token, and one of its remaining commands may use an undeclared key. */
+bool kw_txn_state_may_need_token(const struct kw_txn *txn);
 
 /* Returns true if no step of the transaction remains to be sent. */
 bool kw_txn_state_has_sent_all(const struct kw_txn *txn);

@@ -12,6 +12,9 @@ enum { KW_TXN_GRACE_FRACTION = 20 };
 /* After this many hops, the timeout applies to the whole run of a script that has not written. */
 enum { KW_TXN_LONG_SCRIPT_HOPS = 64 };
 
+/* A script with more keys does not run on copies. */
+enum { KW_TXN_MAX_COPIED_KEYS = 16 };
+
 struct kw_txn_time {
     uint64_t now_us;    /* monotonic */
     long long wall_ms;  /* affects only fairness and how soon a recovery starts */
@@ -47,8 +50,8 @@ struct kw_txn_options {
     uint64_t waited_us;    /* the part of it that the request has already used */
     long long max_bytes;   /* size limit for a value that a command copies to another slot */
     uint16_t default_slot; /* home slot of a program without keys */
-    unsigned token_levels; /* its token's prefix has this many parts less than the common prefix of its keys */
-    bool takes_token;      /* its scripts are expected to lock undeclared keys */
+    bool takes_token;      /* its scripts are not expected to finish in their first hop */
+    bool may_copy;         /* its one script may run on copies, once it has turned out to need another shard */
     bool expects_reads;    /* its scripts are not expected to write, although they may */
     bool expects_home;     /* its script is expected to only read, and only on the home shard */
     bool copies_keys;      /* its one script, or its merged ones, run on copies of the keys on other shards */
@@ -57,6 +60,9 @@ struct kw_txn_options {
     bool client_watches;   /* the client has watched keys, which are among the program's */
     bool lacks_module;     /* a node is known to lack the module, so only a single read can run, in a script */
     bool durable;          /* even a single shard's writes must be replicated before the reply */
+
+    /* Static, or NULL. If it would need the token, it fails with this error instead, because it could stop halfway. */
+    const char *token_refusal;
 
     bool expects_conflicts;       /* reading without locks is expected to fail, so it takes locks at once if it can */
     unsigned prefetch_delay_hops; /* before its script may prefetch a whole list */
@@ -128,7 +134,8 @@ struct kw_txn_summary {
     unsigned refusals;           /* those that have found a slot or a key unavailable */
     bool distributed;            /* it involved several shards */
     bool used_remote;            /* it needed an undeclared key on another shard */
-    unsigned levels;             /* the token_levels that would have covered the keys that it has used */
+    bool needed_token;           /* it has been undone, and could not finish without the token */
+    bool held_token;             /* its last attempt did */
     bool read_at_home;           /* it finished in its first hop, without writing or using a copy */
     bool tried_copies;           /* its first hop ran with copies of keys */
     bool left_home;              /* its first hop did not finish the program */

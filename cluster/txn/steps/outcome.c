@@ -8,9 +8,9 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
-#include "cluster/txn/state/prefix.h"
 #include "cluster/txn/state/suspicion.h"
 #include "cluster/txn/steps/segment.h"
 #include "cluster/txn/wire/error.h"
@@ -35,6 +35,7 @@ static enum kw_txn_status parse_status(struct kw_arg token) {
         [KW_STATUS_ABORTED] = "ABORTED",
         [KW_STATUS_GONE] = "GONE",
         [KW_STATUS_RESTART] = "RESTART",
+        [KW_STATUS_TOKEN] = "TOKEN",
         [KW_STATUS_WRITE] = "WRITE",
         [KW_STATUS_CONFLICT] = "CONFLICT",
         [KW_STATUS_RESERVED] = "RESERVED",
@@ -76,6 +77,11 @@ static enum kw_txn_status status_of(const struct kw_arg *reply) {
 
 bool kw_txn_outcome_is_success(const struct kw_arg *reply) {
     return status_of(reply) == KW_STATUS_OK;
+}
+
+bool kw_txn_outcome_is_restart(const struct kw_arg *reply) {
+    enum kw_txn_status status = status_of(reply);
+    return status == KW_STATUS_RESTART || status == KW_STATUS_TOKEN;
 }
 
 bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply) {
@@ -184,10 +190,10 @@ static void take_used_copy(struct kw_txn *txn, struct kw_resp_reader *reader, bo
     if (!writes) record_better_home(txn, key);
 }
 
-/* The list is empty, or has the common prefix of the keys that the hop has used, and then the first of those keys. */
+/* The list is empty, or has a field for 0.2.0, and then the first keys that the hop has used. */
 static void take_used_keys(struct kw_txn *txn, struct kw_resp_reader *reader) {
     size_t count = kw_resp_take_array(reader);
-    if (count > 0) kw_txn_prefix_cover_key(txn, kw_resp_take_string(reader));
+    if (count > 0) (void)kw_resp_take_string(reader);
     for (size_t i = 1; i < count && !reader->failed; i++)
         kw_txn_program_note_use(&txn->program, kw_resp_take_string(reader));
 }
@@ -223,7 +229,6 @@ static void take_wanted_keys(struct kw_txn *txn, struct kw_resp_reader *reader, 
         struct kw_arg key = kw_resp_take_string(reader);
         if (i == 0) set_text(&txn->hops.entry_key, key);
         if (i == 0 && is_misplaced) record_better_home(txn, key);
-        kw_txn_prefix_cover_key(txn, key);
         if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, key);
     }
 }
@@ -233,7 +238,6 @@ static void count_hop(struct kw_txn_hops *hops) {
     hops->count++;
     hops->failures = 0;
     hops->nonce[0] = '\0';
-    hops->deadlocked = false;
     hops->takes_lock = false;
     hops->was_lost = false;
     hops->kept = (struct kw_txn_kept){0};
@@ -290,31 +294,6 @@ static void take_id(char id[KW_TXN_ID_SIZE], struct kw_arg text) {
     snprintf(id, KW_TXN_ID_SIZE, "%.*s", (int)text.len, text.data);
 }
 
-/* The victim of a deadlock is the youngest of the transactions with the lowest rank. */
-enum rank { WITHOUT_TOKEN, OUTSIDE_PREFIX, WITHIN_PREFIX };
-
-static enum rank rank_of(bool has_token, bool has_left_prefix) {
-    if (!has_token) return WITHOUT_TOKEN;
-    return has_left_prefix ? OUTSIDE_PREFIX : WITHIN_PREFIX;
-}
-
-/* Returns true if this transaction, rather than wait.inspected, should be the victim of a deadlock between them. */
-static bool yields(const struct kw_txn *txn, bool other_has_left_prefix) {
-    enum rank own = rank_of(txn->attempt.has_token, kw_txn_has_left_prefix(txn));
-    enum rank other = rank_of(kw_txn_id_parse(kw_arg_of(txn->wait.inspected)).has_token, other_has_left_prefix);
-    if (own != other) return own < other;
-    return strcmp(txn->wait.inspected, txn->id) < 0;
-}
-
-/* Reads what put_renewal() has written for wait.inspected, and moves on to the transaction that it waits for. */
-static void take_awaited(struct kw_txn *txn, struct kw_resp_reader *reader) {
-    struct kw_arg text = kw_resp_take_string(reader);
-    bool has_left_prefix = kw_starts_with(text.data, text.len, KW_TXN_LEFT_PREFIX_MARK);
-    if (has_left_prefix) text = (struct kw_arg){text.data + 1, text.len - 1};
-    if (!yields(txn, has_left_prefix)) txn->wait.is_victim = false;
-    take_id(txn->wait.inspected, text);
-}
-
 static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, struct step_reply *parts) {
     struct kw_resp_reader *reader = &parts->fields;
     switch (txn->phase) {
@@ -345,27 +324,40 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
         txn->hops.at_home = kw_resp_take_integer(reader) != 0;
         txn->hops.failures = (unsigned)kw_resp_take_integer(reader);
         break;
-    case KW_PHASE_INSPECTING: take_awaited(txn, reader); break;
     case KW_PHASE_VERIFYING: break;
     default: remove_step_slots(&txn->attempt.locked, step);
     }
 }
 
-/* The first hop has stopped, without writing, at an undeclared key. The next attempt knows that key. */
+static void require_token(struct kw_txn *txn) {
+    txn->summary.needed_token = txn->options.takes_token = true;
+}
+
+/*
+ * The first hop has stopped at a key that it could not use, and has left no writes. The next attempt locks and copies
+ * that key too, and may then finish in its first hop. If that is unlikely, it takes the token, and continues in hops.
+ */
 static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    enum { MAX_RESTARTS = 3 };
     struct kw_arg name = kw_resp_take_string(reader);
     bool touched_keys = kw_resp_take_integer(reader) > 0, had_keys = txn->program.key_count > 0;
     struct kw_arg obstacle = kw_resp_take_string(reader);
+    bool was_known = kw_txn_program_find_key(&txn->program, name) != NULL;
     unsigned slot = kw_txn_program_add_key(&txn->program, name)->slot;
-    kw_txn_prefix_cover_key(txn, name);
+    txn->attempt.has_learned = !was_known;
     if (!had_keys && !touched_keys) {
         txn->home_slot = (uint16_t)slot;
         txn->has_moved = true;
         return;
     }
     if (!kw_arg_is(&obstacle, "OK")) txn->lock_failure = kw_txn_outcome_lock_failure(parse_status(obstacle));
-    txn->options.takes_token = true;
     txn->summary.used_remote |= kw_txn_shard(txn, slot) != kw_txn_shard(txn, txn->home_slot);
+
+    if (!txn->program.is_open) return; /* it could take no locks */
+    bool may_copy = txn->options.may_copy && txn->program.key_count <= KW_TXN_MAX_COPIED_KEYS;
+    bool may_help = may_copy && !was_known && !kw_namespace_is_internal(name.data, name.len);
+    txn->options.copies_keys = may_help;
+    if (!may_help || ++txn->restarts > MAX_RESTARTS) require_token(txn);
 }
 
 /*
@@ -422,6 +414,11 @@ static enum kw_txn_status take_fields(struct kw_txn *txn, const struct kw_txn_st
     case KW_STATUS_LATE: txn->skew_ms = kw_resp_take_integer(reader) - txn->time.wall_ms; break;
     case KW_STATUS_RESTART:
         if (!txn->tries_home) take_restart(txn, reader);
+        break;
+    case KW_STATUS_TOKEN:
+        require_token(txn);
+        txn->attempt.has_learned = true;
+        txn->tries_reads = txn->tries_home = false; /* such attempts do not take it */
         break;
     case KW_STATUS_RECORDED:
         if (txn->program.needs_hops) txn->hops.failures = (unsigned)kw_resp_take_integer(reader);

@@ -20,3 +20,6 @@ void kw_txn_outcome_use_kept(struct kw_txn *txn);
 
 /* Returns true if a node's reply to a step has the status OK. */
 bool kw_txn_outcome_is_success(const struct kw_arg *reply);
+
+/* Returns true if the reply says that a first hop has given up, and has left no writes. */
+bool kw_txn_outcome_is_restart(const struct kw_arg *reply);

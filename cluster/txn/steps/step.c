@@ -14,7 +14,6 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "cluster/txn/shortcuts.h"
-#include "cluster/txn/state/prefix.h"
 #include "cluster/txn/state/state.h"
 #include "cluster/txn/steps/segment.h"
 
@@ -156,14 +155,9 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     kw_str_deinit(&header->missing);
 }
 
-static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header) {
-    struct kw_arg prefix = kw_txn_prefix_of_token(txn);
-    struct kw_str name = {0};
-    kw_str_append_text(&name, KW_TXN_TOKEN);
-    kw_str_append(&name, prefix.data, prefix.len);
-    add_key(header, (struct kw_arg){name.data, name.len});
+static void add_token(struct kw_txn_step *step, struct header *header) {
+    add_key(header, kw_arg_of(KW_TXN_TOKEN));
     add_slot(step, KW_TXN_TOKEN_SLOT);
-    kw_str_deinit(&name);
 }
 
 /* Has the node refuse a transaction that could make a blocked client miss an element of this key. */
@@ -356,7 +350,7 @@ static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step, size_t e
     }
     put_number(step, txn->hops.count);
     put_text(step, txn->hops.nonce);
-    put_bytes(step, txn->hops.entry_key.data, txn->hops.deadlocked ? txn->hops.entry_key.len : 0);
+    put_text(step, ""); /* a field for 0.2.0 */
     put_journal(txn, step, resumed);
     kw_str_deinit(&kinds);
 }
@@ -439,6 +433,23 @@ static bool locks_shard(const struct kw_txn *txn, unsigned shard) {
 }
 
 /*
+ * Returns true if a full shard rejects the transaction before it starts, because of this key. A script with the token
+ * is checked at its first write instead, on any shard, so the keys that its earlier attempts have found do not count.
+ */
+static bool needs_memory_for(const struct kw_txn *txn, const struct kw_txn_key *key) {
+    return key->declared || !txn->attempt.has_token || !kw_txn_program_is_lone_script(&txn->program);
+}
+
+/* Returns true if there is such a key on the shard, or else on any other. */
+static bool needs_memory_on(const struct kw_txn *txn, unsigned shard, bool is_on_shard) {
+    for (size_t i = 0; i < txn->program.key_count && txn->program.needs_memory; i++) {
+        const struct kw_txn_key *key = txn->program.keys[i];
+        if ((kw_txn_shard(txn, key->slot) == shard) == is_on_shard && needs_memory_for(txn, key)) return true;
+    }
+    return false;
+}
+
+/*
  * The locks are replicated before the commit point. Otherwise, a failover could lose one, and another client could
  * change that key between the transaction's writes on the home shard and those on this shard.
  */
@@ -448,10 +459,10 @@ static void put_lock(const struct kw_txn *txn, struct kw_txn_step *step, bool ha
     header.has_copies = txn->attempt.copies_keys;
     header.is_repeated = txn->crash.is_suspect; /* its home may have changed since it has lost a node */
     if (locks_shard(txn, step->shard)) add_shard_keys(txn, step, &header, true);
-    set_flag(&header, "needs_memory", header.key_count > 0 && txn->program.needs_memory);
+    set_flag(&header, "needs_memory", header.key_count > 0 && needs_memory_on(txn, step->shard, true));
     set_flag(&header, "has_token", has_token);
     set_flag(&header, "watches", txn->options.client_watches);
-    if (has_token) add_token(txn, step, &header);
+    if (has_token) add_token(step, &header);
     put_header(step, &header, txn->program.resp);
     step->call.replicate = true;
 }
@@ -480,7 +491,7 @@ static bool lists_home_slots(const struct kw_txn *txn) {
 static void set_memory_flags(const struct kw_txn *txn, struct header *header) {
     if (!txn->program.needs_memory) return;
     bool is_lone_script = kw_txn_program_is_lone_script(&txn->program);
-    set_flag(header, "needs_memory", !is_lone_script || txn->summary.distributed);
+    set_flag(header, "needs_memory", !is_lone_script || needs_memory_on(txn, kw_txn_shard(txn, txn->home_slot), false));
     set_flag(header, "limits_memory", is_lone_script);
 }
 
@@ -496,7 +507,7 @@ static void put_begin_header(const struct kw_txn *txn, struct kw_txn_step *step)
     set_flag(&header, "writes", program->writes);
     set_memory_flags(txn, &header);
     set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
-    set_flag(&header, "may_restart", !txn->options.takes_token || txn->tries_reads);
+    set_flag(&header, "undoes", program->is_open && !txn->attempt.has_token);
     put_header(step, &header, program->resp);
 }
 
@@ -590,7 +601,6 @@ static void plan_hop(struct kw_txn *txn) {
     set_flag(&header, "has_more", end < txn->program.command_count);
     set_flag(&header, "releases", releases);
     set_flag(&header, "resumable", uses_runner(txn));
-    set_flag(&header, "deadlocked", txn->hops.deadlocked);
     set_flag(&header, "takes_lock", txn->hops.takes_lock);
     set_flag(&header, "recorded", kw_txn_first_reply(txn, step)->is_recorded);
     put_header(step, &header, txn->program.resp);
@@ -637,14 +647,11 @@ static void plan_acquire(struct kw_txn *txn) {
 }
 
 static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step) {
-    char waits_for[KW_TXN_ID_SIZE + 1] = "";
-    const char *mark = kw_txn_has_left_prefix(txn) ? KW_TXN_LEFT_PREFIX_MARK : "";
-    if (txn->wait.holder[0]) snprintf(waits_for, sizeof(waits_for), "%s%s", mark, txn->wait.holder);
     struct header header = new_header(txn, "renew");
     header.is_repeated = txn->crash.is_possible;
     put_header(step, &header, txn->program.resp);
     put_number(step, txn->hops.count);
-    put_text(step, waits_for);
+    put_text(step, txn->wait.holder);
 }
 
 struct kw_txn_step *kw_txn_step_new_renewal(struct kw_txn *txn) {
@@ -652,15 +659,6 @@ struct kw_txn_step *kw_txn_step_new_renewal(struct kw_txn *txn) {
     struct kw_txn_step *step = new_step(txn, txn->home_slot);
     put_renewal(txn, step);
     return step;
-}
-
-static void plan_inspect(struct kw_txn *txn) {
-    struct kw_txn_id_fields other = kw_txn_id_parse(kw_arg_of(txn->wait.inspected));
-    if (!other.is_valid) return;
-    struct header header = new_header(txn, "inspect");
-    header.id = txn->wait.inspected;
-    header.home_slot = other.home_slot;
-    put_header(step_for(txn, other.home_slot), &header, txn->program.resp);
 }
 
 static void plan_resolve(struct kw_txn *txn) {
@@ -701,6 +699,7 @@ void kw_txn_step_plan_release(struct kw_txn *txn) {
         set_flag(&header, "home_first", home_first);
         set_flag(&header, "releases", txn->summary.ran);
         set_flag(&header, "has_token", txn->attempt.has_token);
+        set_flag(&header, "keeps_token", txn->phase == KW_PHASE_PARKING && kw_txn_state_may_need_token(txn));
         put_header(step, &header, txn->program.resp);
         step->call.replicate = home_first;
         if (kw_txn_segment_find_coroutine(txn, step->shard)) step->call.forgets = txn->options.runner;
@@ -724,7 +723,6 @@ void kw_txn_step_plan_phase(struct kw_txn *txn) {
     case KW_PHASE_COPYING: plan_copy(txn); break;
     case KW_PHASE_ACQUIRING: plan_acquire(txn); break;
     case KW_PHASE_CONFIRMING: put_renewal(txn, step_for(txn, txn->home_slot)); break;
-    case KW_PHASE_INSPECTING: plan_inspect(txn); break;
     case KW_PHASE_VERIFYING: plan_verify(txn); break;
     case KW_PHASE_RELEASING_HOME:
     case KW_PHASE_RELEASING:
@@ -746,16 +744,16 @@ struct kw_str kw_txn_step_node_request(const char *step, const char *id, const u
 void kw_txn_step_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *script) {
     struct kw_txn_step step = {0};
     struct header header = {.step = "forwarded", .id = script->name, .home_slot = (uint16_t)script->slot};
-    header.prefetch_prefix = script->prefetch_prefix;
     set_flag(&header, "can_lock", script->can_lock);
     set_flag(&header, "limits_memory", script->needs_memory);
     set_flag(&header, "has_undeclared", true);
     set_flag(&header, "read_only", script->read_only);
+    set_flag(&header, "confined", script->is_confined);
     set_flag(&header, "in_database_0", script->in_database_0);
     put_header(&step, &header, script->resp);
     put_number(&step, (unsigned long long)script->max_bytes);
     put_text(&step, database_prefixes());
-    /* The node's script supplies the frame and the text if a record needs them. The rest is as in put_hop(). */
+    /* Only the node's script needs the frame and the text. The rest is as in put_hop(). */
     const char *const program[] = {"s", "1", "", "2", script->sha1, "", "0", "", "", "0"};
     for (size_t i = 0; i < KW_ARRAY_LEN(program); i++) put_text(&step, program[i]);
     kw_str_append_text(&step.call.request, kw_client_user_secret());

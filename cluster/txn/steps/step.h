@@ -25,9 +25,9 @@ struct kw_txn_forwarded {
     unsigned slot;
     int resp;
     long long max_bytes;
-    struct kw_arg prefetch_prefix; /* see struct kw_txn_program */
     bool read_only, can_lock, needs_memory;
     bool in_database_0;
+    bool is_confined; /* if it cannot finish on its node, it fails instead of asking for a coordinator */
 };
 
 /* Appends the two bulk strings that the hop script with this script embedded gets in front of the client's call. */

@@ -8,7 +8,7 @@
 #include "base/base.h"
 #include "cluster/slot.h"
 
-enum { NO_TOKEN = 'N', PREFIX_TOKEN = 'P', TOTAL_TOKEN = 'T' };
+enum { NO_TOKEN = 'N', TOKEN = 'T', PREFIX_TOKEN = 'P' }; /* the last is from 0.2.0 */
 
 void kw_txn_id_format(char id[KW_TXN_ID_SIZE], const struct kw_txn_id_fields *fields, const char *name,
                       unsigned attempt) {
@@ -16,9 +16,7 @@ void kw_txn_id_format(char id[KW_TXN_ID_SIZE], const struct kw_txn_id_fields *fi
     long long length_ms = fields->deadline_ms - fields->start_ms;
     if (length_ms != KW_TXN_DEADLINE_MS) snprintf(length, sizeof(length), "+%lld", length_ms);
 
-    int token = NO_TOKEN;
-    if (fields->has_token) token = fields->excludes_all ? TOTAL_TOKEN : PREFIX_TOKEN;
-
+    int token = fields->has_token ? TOKEN : NO_TOKEN;
     int len = snprintf(id, KW_TXN_ID_SIZE, "%lld-%u-%c-%s.%u%s", fields->deadline_ms, fields->home_slot, token, name,
                        attempt, length);
     KW_ASSERT(len < KW_TXN_ID_SIZE);
@@ -42,8 +40,7 @@ struct kw_txn_id_fields kw_txn_id_parse(struct kw_arg text) {
         .start_ms = deadline_ms > length_ms ? deadline_ms - length_ms : 0,
         .deadline_ms = deadline_ms,
         .home_slot = (uint16_t)slot,
-        .has_token = token == TOTAL_TOKEN || token == PREFIX_TOKEN,
-        .excludes_all = token == TOTAL_TOKEN,
+        .has_token = token == TOKEN || token == PREFIX_TOKEN,
         .is_valid = true,
     };
 }

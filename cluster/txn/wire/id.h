@@ -22,7 +22,6 @@ struct kw_txn_id_fields {
     long long start_ms, deadline_ms; /* of the attempt, on the home node's wall clock */
     uint16_t home_slot;
     bool has_token;
-    bool excludes_all; /* its token covers all keys */
     bool is_valid;
 };
 

@@ -1,7 +1,9 @@
 -- Handlers for commands that have key names in their replies or among their options, or that refer to a database.
 
+--#include ../refusal
+
 function handlers.rejected(args)
-  return { err = "ERR '" .. args[1]:lower() .. "' is not supported through Keyway in scripts that use databases 1 to 15 or key families" }
+  return refuse(try, "'" .. args[1]:lower() .. "' is not supported through Keyway in scripts that use databases 1 to 15 or key families")
 end
 
 -- The reply begins with a key.
@@ -62,7 +64,7 @@ end
 function handlers.copy(args)
   for at = 4, args.n - 1 do
     if option(args[at]) == 'DB' and not translate_database(args, at + 1) then
-      return { err = 'ERR Copying to another database is not supported through Keyway in scripts' }
+      return refuse(try, 'Copying to another database is not supported through Keyway in scripts')
     end
   end
   return run(args)
@@ -70,7 +72,7 @@ end
 
 function handlers.select(args)
   if not translate_database(args, 2) then
-    return { err = 'ERR Selecting another database is not supported through Keyway in scripts' }
+    return refuse(try, 'Selecting another database is not supported through Keyway in scripts')
   end
   return run(args)
 end

@@ -79,11 +79,7 @@ local reply = try(ARGV[2], ARGV[1])
 while reply[1] do
   local action, secret = reply[1], reply[2]
   if action == 'store' then
-    local frame = { '*' .. #ARGV - 2 .. '\r\n' }
-    for i = 3, #ARGV do
-      frame[i - 1] = '$' .. #ARGV[i] .. '\r\n' .. ARGV[i] .. '\r\n'
-    end
-    reply = try('KW.STEP', secret, cmsgpack.pack(results), EMBEDDED.source or '', table.concat(frame))
+    reply = try('KW.STEP', secret, cmsgpack.pack(results), EMBEDDED.source or '')
   else
     if action == 'stored' then
       results = cmsgpack.unpack(reply[3])

@@ -149,7 +149,6 @@ static struct kw_text hold_transactions(struct kw_emulator *e, struct kw_text sh
     int database = kw_text_is(e->name, "flushall") ? KW_ALL_DATABASES : kw_key_database(flushed_prefix(e));
     struct kw_text mark =
         kw_key_internal_name(e->arena, kw_key_slot(shard), KW_FLUSH_KIND, kw_arena_integer(e->arena, database));
-    kw_hop_complete_id(h);
     if (!kw_lock_admission_hold_for_script(s, s->id, database) || !kw_hop_key_use(h, mark, false))
         return TEXT("+HELD\r\n");
 
@@ -162,7 +161,7 @@ static struct kw_text hold_transactions(struct kw_emulator *e, struct kw_text sh
     return is_first_call || find_awaited_lock(s, false).data ? TEXT("+HELD\r\n") : TEXT("");
 }
 
-/* Makes a suspended flush drain this node first. It waits for a lock like any script, so deadlocks are detected. */
+/* Makes a suspended flush drain this node first. It waits for a lock like any script that holds the token. */
 static void wait_for_transactions(struct kw_hop *h) {
     if (h->deadlocked) {
         kw_journal_fail(h, TEXT("-DEADLOCK The script's flush and another script each waited for a key that the other "
@@ -202,11 +201,23 @@ static struct kw_text continue_flush(struct kw_emulator *e, struct kw_text shard
     return reply;
 }
 
+/* Without locks, the flush could empty this shard, and would not reach the others. */
+static bool would_stop_halfway(struct kw_emulator *e) {
+    struct kw_hop *h = e->hop;
+    struct kw_text_list shards;
+    if (!h->undo.is_active || h->can_lock) return false;
+    if (kw_emulator_shards_find(e, &shards).len || shards.count == 1) return false;
+    kw_hop_reject_script(h, TEXT("CROSSSLOT The script flushes several shards, and cross-slot writes are unavailable."),
+                         TEXT("Run `keyway-cli doctor`, or flush outside of the script."));
+    return true;
+}
+
 struct kw_text kw_emulator_flush(struct kw_emulator *e) {
     struct kw_text option = e->argv.count > 1 ? e->argv.items[1] : TEXT("sync");
     struct kw_text_list replies;
     bool is_known_option = kw_text_is(option, "sync") || kw_text_is(option, "async") || flushed_prefix(e).len;
     if (e->argv.count > 2 || !is_known_option) return KW_SYNTAX_ERROR;
+    if (would_stop_halfway(e)) return KW_SUSPENDED;
     struct kw_text error = kw_emulator_shards_cover_slots(e, continue_flush, &replies);
     if (e->hop->is_suspended && e->hop->wanted.len) wait_for_transactions(e->hop);
     e->hop->journal.last_flush = e->hop->journal.position;

@@ -19,11 +19,11 @@ bool kw_emulator_payload_can_use_parts(const struct kw_emulator *e) {
 /* Returns the payload of a large value. A temporary key must outlast this hop, which then can no longer give up. */
 static struct kw_text describe_large(struct kw_emulator *e, struct kw_text key, struct kw_text size) {
     struct kw_hop *h = e->hop;
+    if (!kw_hop_leave_undo(h)) return KW_SUSPENDED;
     struct kw_text token =
         kw_arena_join(e->arena, LIST(h->number, TEXT("."), kw_arena_integer(e->arena, (long long)h->finished),
                                      TEXT("."), kw_arena_integer(e->arena, (long long)h->journal.position)));
     h->large.is_needed = true;
-    kw_hop_complete_id(h);
     if (!kw_key_is_internal(key)) return kw_emulator_array_reply(e, LIST(key, token, size));
     if (h->kind != KW_HOP_LATER && !kw_hop_key_prepare_write(h, (struct kw_text_list){0})) return KW_SUSPENDED;
     struct kw_text kept =

@@ -3,8 +3,6 @@
 
 #include <string.h>
 
-enum { FORWARDED_DEADLINE_MS = 500 };
-
 bool kw_hop_is_at_last_command(const struct kw_hop *h) {
     return h->finished + 1 == h->frames.count && !h->step->flags.has_more;
 }
@@ -13,13 +11,21 @@ bool kw_hop_can_continue_later(const struct kw_hop *h) {
     return h->can_lock && !h->journal.is_full;
 }
 
-void kw_hop_complete_id(struct kw_hop *h) {
-    struct kw_step *s = h->step;
-    if (h->kind != KW_HOP_FORWARDED || h->has_full_id) return;
-    struct kw_text deadline = kw_arena_integer(&s->arena, s->server->now_ms() + FORWARDED_DEADLINE_MS);
-    struct kw_text slot = kw_arena_integer(&s->arena, s->home_slot);
-    s->id = kw_arena_join(&s->arena, LIST(deadline, TEXT("-"), slot, TEXT("-N-"), s->id));
-    h->has_full_id = true;
+bool kw_hop_leave_undo(struct kw_hop *h) {
+    if (!h->undo.is_active) return true;
+    if (h->can_lock) {
+        h->needs_token = h->is_suspended = true;
+        return false;
+    }
+    kw_undo_commit(&h->undo);
+    return true;
+}
+
+void kw_hop_reject_script(struct kw_hop *h, struct kw_text reason, struct kw_text fix) {
+    bool has_lasting_writes = h->has_written && !h->undo.is_active;
+    struct kw_text impact =
+        has_lasting_writes ? TEXT(" Its earlier writes remain. ") : TEXT(" It has changed nothing. ");
+    kw_journal_fail(h, kw_arena_join(&h->step->scratch, LIST(TEXT("-"), reason, impact, fix, TEXT("\r\n"))));
 }
 
 void kw_hop_refuse(struct kw_hop *h, const char *status) {

@@ -8,13 +8,13 @@
 #include "module/txn/hop/journal.h"
 #include "module/txn/hop/merged_scripts.h"
 #include "module/txn/step/step.h"
+#include "module/txn/undo/undo.h"
 
 enum kw_hop_kind {
     KW_HOP_FIRST,     /* commits, unless the program finishes here and no other shard holds locks for it */
     KW_HOP_LATER,     /* continues a committed transaction at a key that it has locked, or at its record */
     KW_HOP_WATCHED,   /* reads without locks, and only the request's keys, which the coordinator is watching */
-    KW_HOP_FORWARDED, /* runs one script without a coordinator, and starts a transaction only if it needs another shard
-                       */
+    KW_HOP_FORWARDED, /* runs one script without a coordinator, and is undone if that cannot finish here */
 };
 
 enum kw_hop_state {
@@ -47,7 +47,7 @@ struct kw_hop {
     struct kw_hop_key *used, **last_used;
     struct kw_hop_brief_key *brief; /* a list, which may repeat a key */
     struct kw_hop_key *entry;       /* where a later hop starts; NULL in any other */
-    struct kw_hop_key *deadlocked;  /* NULL, or the key whose calls must fail in order to break a deadlock */
+    struct kw_hop_key *deadlocked;  /* NULL, or the key whose calls a 0.2.0 proxy fails to break a deadlock */
     struct kw_builder wanted; /* the names of the keys that it could not use; the next hop starts at the first one */
     bool holds_wanted;
 
@@ -66,11 +66,12 @@ struct kw_hop {
     } large;
 
     struct kw_journal journal;
-    long long time_us;     /* the last reply to TIME */
-    int resp;              /* of the current script's calls */
-    bool is_read_only;     /* the current script is */
-    bool is_in_database_0; /* the current script is */
-    bool has_full_id;
+    struct kw_undo undo;    /* while it is active, no later hop continues this one, so the journal stays empty */
+    long long time_us;      /* the last reply to TIME */
+    int resp;               /* of the current script's calls */
+    bool is_read_only;      /* the current script is */
+    bool is_in_database_0;  /* the current script is */
+    bool needs_token;       /* it has stopped at a call that it could not have undone */
     bool can_lock;          /* locks can protect the keys that it has written */
     bool has_written;       /* the transaction has changed something, in this hop or before */
     bool is_suspended;      /* the current command cannot make more calls */
@@ -87,8 +88,13 @@ static inline bool kw_hop_is_at_script(const struct kw_hop *h) {
 bool kw_hop_is_at_last_command(const struct kw_hop *h);
 /* Returns true if the current command can stop here, and continue under its locks in another hop. */
 bool kw_hop_can_continue_later(const struct kw_hop *h);
-/* A forwarded hop's request has only the unique part of the ID. Call this before anything stores the ID. */
-void kw_hop_complete_id(struct kw_hop *h);
+/*
+ * Call this before doing what the active undo log cannot take back. Returns false, and suspends the command, if the
+ * program must start over with the token. If it could take no locks anyway, its writes become final instead.
+ */
+bool kw_hop_leave_undo(struct kw_hop *h);
+/* Stops the current script with an error that it cannot catch. That is `reason`, what remains written, and `fix`. */
+void kw_hop_reject_script(struct kw_hop *h, struct kw_text reason, struct kw_text fix);
 /* Ends the step with this status. */
 void kw_hop_refuse(struct kw_hop *h, const char *status);
 /* Returns the keys in the arguments of a script's frame. If those are invalid, the step fails and there are none. */

@@ -14,6 +14,8 @@
 enum {
     LOCK_BYTES = 256, /* what it takes to lock a key and to replicate that, apart from its name */
     LARGE_JOURNAL_BYTES = 65536,
+    MAX_UNDO_KEYS =
+        32, /* that get an entry in a hop with an undo log. It locks none, and reports only the first few. */
 };
 
 struct kw_hop_key *kw_hop_key_get(struct kw_hop *h, struct kw_text name) {
@@ -90,7 +92,8 @@ bool kw_hop_key_acquire(struct kw_hop *h, struct kw_hop_key *key) {
 }
 
 static bool needs_entry(const struct kw_hop *h, struct kw_text name) {
-    bool has_room = h->keys.count < KW_MAX_INDEXED_KEYS && !h->journal.is_full;
+    size_t max_keys = h->undo.is_active ? MAX_UNDO_KEYS : KW_MAX_INDEXED_KEYS;
+    bool has_room = h->keys.count < max_keys && !h->journal.is_full;
     return has_room || h->kind == KW_HOP_WATCHED || kw_arena_map_get(&h->keys, name);
 }
 
@@ -111,11 +114,11 @@ static void add_brief_key(struct kw_hop *h, struct kw_text name, bool writes) {
 
 bool kw_hop_key_use(struct kw_hop *h, struct kw_text name, bool writes) {
     if (needs_entry(h, name)) return kw_hop_key_acquire(h, kw_hop_key_get(h, name));
-    if (!is_served(h->step, name)) return false;
+    if (!is_served(h->step, name) || kw_hop_key_is_owed(h, &(struct kw_hop_key){.name = name})) return false;
     if (!kw_step_lock_is_free(kw_step_lock_find(h->step, name))) return kw_hop_key_acquire(h, kw_hop_key_get(h, name));
 
     /* A program that cannot continue in another hop needs no more locks. */
-    if (!h->can_lock) return true;
+    if (!h->can_lock || h->undo.is_active) return true;
     if (h->journal.is_full && kw_hop_is_at_last_command(h)) return true;
     add_brief_key(h, name, writes);
     return true;

@@ -17,7 +17,6 @@ enum {
      * also bounds the locks that the hop takes.
      */
     MAX_BYTES = 128 << 20,
-    MAX_LOCAL_BYTES = 32 << 20,  /* if it is expected to stay on this node */
     MAX_TOTAL_BYTES = 512 << 20, /* of all its hops, because any of them may need the entire journal */
 };
 
@@ -92,10 +91,6 @@ const struct kw_journal_entry *kw_journal_at(const struct kw_journal *journal, s
 
 /* ---- Recording calls */
 
-static bool is_expected_to_stay(const struct kw_hop *h) {
-    return h->journal.past.count == 0 && !h->step->flags.distributed && h->kind != KW_HOP_WATCHED;
-}
-
 /* The writes that earlier hops have deferred are exempt. They must all run, because later writes may have. */
 static bool exceeds_total(const struct kw_journal *journal, size_t reply_bytes) {
     if (journal->position <= journal->last_recorded) return false;
@@ -105,9 +100,8 @@ static bool exceeds_total(const struct kw_journal *journal, size_t reply_bytes) 
 /* A script that exceeds a limit keeps running without a journal. It fails only if it then needs another hop. */
 static void limit_script(struct kw_hop *h, size_t reply_bytes) {
     struct kw_journal *journal = &h->journal;
-    bool stays = is_expected_to_stay(h);
     bool has_many_locks = journal->lock_bytes > MAX_BYTES;
-    size_t max_bytes = journal->largest_reply + (stays ? MAX_LOCAL_BYTES : MAX_BYTES);
+    size_t max_bytes = journal->largest_reply + MAX_BYTES;
     if (has_many_locks || journal->log.len + reply_bytes > max_bytes || exceeds_total(journal, reply_bytes)) {
         /* A deferred write needs another hop, which needs the journal. That hop must therefore come now. */
         if (!journal->deferred)
@@ -117,13 +111,13 @@ static void limit_script(struct kw_hop *h, size_t reply_bytes) {
     }
     if (!journal->is_full) return;
 
-    if (stays) h->can_lock = false;
     if (has_many_locks && h->can_lock && !kw_hop_is_at_last_command(h))
         kw_journal_fail(h, KW_JOURNAL_FULL_ERROR); /* the commands that follow would need all of those locks */
 }
 
 struct kw_text kw_journal_record(struct kw_hop *h, struct kw_text reply) {
     struct kw_journal *journal = &h->journal;
+    if (h->undo.is_active) return reply;
     if (reply.len > journal->largest_reply) journal->largest_reply = reply.len;
     if (kw_hop_is_at_script(h)) limit_script(h, reply.len);
     bool may_be_replayed = h->can_lock || h->kind == KW_HOP_WATCHED;

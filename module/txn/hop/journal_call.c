@@ -74,14 +74,9 @@ static struct kw_text defer_push(struct kw_hop *h, const struct kw_journal_call 
     return kw_builder_contents(&length);
 }
 
-/* Returns true if the command can neither continue in another hop, nor start over with locks. */
-static bool is_stranded(const struct kw_hop *h) {
-    return h->has_written && !h->can_lock;
-}
-
 /* Returns true if the coordinator can still run the transaction again from its beginning. */
 static bool is_uncommitted(const struct kw_hop *h) {
-    return h->kind != KW_HOP_LATER && !h->has_written;
+    return h->kind != KW_HOP_LATER && (!h->has_written || h->undo.is_active);
 }
 
 /* A hop without locks that has not written needs no journal, because it starts over with locks. */
@@ -96,13 +91,22 @@ static void want_key(struct kw_hop *h, struct kw_hop_key *key) {
     h->is_suspended = !h->journal.is_scattering;
 }
 
+/* For a script that can neither continue in another hop, nor start over with locks. */
+static void reject_key(struct kw_hop *h, struct kw_text name) {
+    struct kw_text error = kw_reply_error_about(&h->step->scratch, TEXT("CROSSSLOT The script accessed '"), name,
+                                                TEXT("', which is locked or on another shard, and "));
+    bool is_fenced = h->step->flags.confined;
+    struct kw_text why =
+        is_fenced ? TEXT("a fenced script cannot wait for such a key.") : TEXT("cross-slot writes are unavailable.");
+    kw_hop_reject_script(h, kw_arena_join(&h->step->scratch, LIST(error, why)),
+                         is_fenced ? TEXT("Give the keys a common hash tag.")
+                                   : TEXT("Run `keyway-cli doctor`, or give the keys a common hash tag."));
+}
+
 /* Returns the reply to a call whose key this hop cannot use. */
 static struct kw_text handle_unavailable(struct kw_hop *h, const struct kw_journal_call *call, struct kw_text name) {
     struct kw_step *s = h->step;
-    /* A stranded script can catch any number of errors, so the keys in them get no entry. */
-    struct kw_hop_key unlisted = {.name = name};
-    struct kw_hop_key *key = is_stranded(h) ? &unlisted : kw_hop_key_get(h, name);
-
+    struct kw_hop_key *key = kw_hop_key_get(h, name);
     if (h->journal.is_full && needs_journal(h)) {
         kw_journal_fail(h, KW_JOURNAL_FULL_ERROR);
         return KW_SUSPENDED;
@@ -121,11 +125,9 @@ static struct kw_text handle_unavailable(struct kw_hop *h, const struct kw_journ
             TEXT("-DEADLOCK The script and another one each waited for a key that the other had locked. Declare '");
         return kw_journal_record(h, kw_reply_error_about(&s->scratch, reason, name, TEXT("' in KEYS.\r\n")));
     }
-    if (is_stranded(h)) {
-        return kw_reply_error_about(
-            &s->scratch, TEXT("-CROSSSLOT The script accessed '"), name,
-            TEXT("' on another shard after it had written, and cross-slot writes are unavailable. Run "
-                 "`keyway-cli doctor`, or give the keys a common hash tag.\r\n"));
+    if (s->flags.confined || (!h->can_lock && !is_uncommitted(h))) {
+        reject_key(h, name);
+        return KW_SUSPENDED;
     }
     want_key(h, key);
     return KW_SUSPENDED;
@@ -200,14 +202,14 @@ bool kw_journal_call_start(struct kw_hop *h, const struct kw_journal_call *call,
         *reply = handle_unavailable(h, call, call->keys.items[i]);
         return false;
     }
-    if (!call->writes) return true;
-
-    struct kw_text error = check_memory(h);
+    struct kw_text error = call->writes ? check_memory(h) : TEXT("");
     if (error.len) {
         *reply = kw_journal_record(h, error);
         return false;
     }
-    return kw_hop_key_prepare_write(h, call->keys);
+    if (call->writes && !kw_hop_key_prepare_write(h, call->keys)) return false;
+    if (!h->undo.is_active || kw_undo_prepare(&h->undo, call->argv, call->keys, call->writes)) return true;
+    return kw_hop_leave_undo(h);
 }
 
 struct kw_text kw_journal_call_run(struct kw_hop *h, const struct kw_journal_call *call, unsigned flags) {
@@ -215,7 +217,7 @@ struct kw_text kw_journal_call_run(struct kw_hop *h, const struct kw_journal_cal
     if (!kw_journal_call_start(h, call, &reply)) return reply;
     if (h->step->flags.read_only) flags |= KW_CALL_READ;
     struct kw_text_list argv = call->writes ? kw_key_copy_keep_stream_id(h, call->argv) : call->argv;
-    reply = kw_step_command_call(h->step, argv, flags);
+    reply = kw_undo_runs_call(&h->undo) ? kw_undo_run(&h->undo, flags) : kw_step_command_call(h->step, argv, flags);
     if (kw_text_is(call->name, "time")) reply = kw_journal_time_advance(h, reply, h->merged.min_time_us);
     return kw_journal_record(h, reply);
 }

@@ -6,7 +6,7 @@
 
 #include "base/database_tags.h"
 #include "module/txn/locks/parking.h"
-#include "module/txn/locks/step_token.h"
+#include "module/txn/node/reservation.h"
 
 /*
  * A transaction with watches locks its keys before it commits. A reservation or a hold waits for those locks anyway.
@@ -20,8 +20,8 @@ static bool is_admitted(struct kw_step *s) {
 const char *kw_lock_admission_enter(struct kw_step *s) {
     bool is_reserved = false;
     for (size_t i = 0; i < s->slot_count; i++) {
-        /* All tokens share a slot, so each has its own reservation instead. */
-        bool is_for_token = s->flags.has_token && s->slots[i] == kw_step_token_slot();
+        /* The token has its own reservation, so that waiting for it does not hold up the other keys of its slot. */
+        bool is_for_token = s->flags.has_token && s->slots[i] == kw_key_slot(TEXT(KW_TOKEN_PREFIX));
         if (!is_for_token) s->server->reserve(s->slots[i], s->since_ms, s->reserve_ms);
         if (!is_reserved) is_reserved = s->server->is_reserved(s->slots[i], s->since_ms);
     }
@@ -36,16 +36,14 @@ bool kw_lock_admission_check_owner(struct kw_step *s, struct kw_text key, struct
     return false;
 }
 
-/* A token excludes the tokens of all wider and narrower prefixes. */
-static bool check_token(struct kw_step *s, struct kw_text prefix) {
-    s->server->reserve(kw_step_token_reservation(prefix), s->since_ms, s->reserve_ms);
-    if (kw_step_token_is_reserved(s, prefix)) return kw_step_refuse(s, "RESERVED");
+/* A 0.2.0 proxy appends a key prefix to the token's name. All such names exclude each other. */
+static bool check_token(struct kw_step *s, struct kw_text name) {
+    s->server->reserve(KW_TOKEN_RESERVATION, s->since_ms, s->reserve_ms);
+    if (s->server->is_reserved(KW_TOKEN_RESERVATION, s->since_ms)) return kw_step_refuse(s, "RESERVED");
 
-    struct kw_text_list locks = kw_step_lock_list(s, kw_step_token_slot());
+    struct kw_text_list locks = kw_step_lock_list(s, kw_key_slot(name));
     for (size_t i = 0; i < locks.count; i += 2) {
-        struct kw_text other = locks.items[i];
-        if (!kw_step_token_to_prefix(&other)) continue;
-        if (!kw_step_token_covers(prefix, other) && !kw_step_token_covers(other, prefix)) continue;
+        if (!kw_stored_keys_is_token(locks.items[i])) continue;
         if (!kw_lock_admission_check_owner(s, locks.items[i], kw_step_lock_parse(locks.items[i + 1]))) return false;
     }
     return true;
@@ -61,7 +59,7 @@ static bool is_paused(struct kw_step *s, struct kw_text key) {
 static bool check_key(struct kw_step *s, struct kw_text key) {
     if (!kw_step_check_local(s, kw_key_slot(key))) return false;
     if (is_paused(s, key)) return kw_step_refuse(s, "PAUSED");
-    if (kw_step_token_to_prefix(&key)) return check_token(s, key);
+    if (kw_stored_keys_is_token(key)) return check_token(s, key);
     return kw_lock_admission_check_owner(s, key, kw_step_lock_find(s, key));
 }
 

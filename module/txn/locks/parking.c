@@ -232,14 +232,13 @@ bool kw_parking_is_parked(struct kw_step *s, int slot, struct kw_text id) {
     return owner_of(s, slot, TEXT(KW_PARKED_LOCK)).len && owner_of(s, slot, parked_lock(s, id)).len;
 }
 
-/* A token protects no data, and would keep other scripts from running, so it is released. */
+/* The token is released unless the transaction may still wait for a key: see park() in cluster/txn/commit/phase.c. */
 void kw_parking_mark(struct kw_step *s, int slot) {
     struct kw_text_list locks = kw_step_lock_list(s, slot);
     bool holds_key = false;
     for (size_t i = 0; i < locks.count; i += 2) {
-        struct kw_text rest = locks.items[i];
         if (!kw_step_lock_is_own(s, kw_step_lock_parse(locks.items[i + 1]))) continue;
-        if (kw_text_skip(&rest, KW_TOKEN_PREFIX))
+        if (kw_stored_keys_is_token(locks.items[i]) && !s->flags.keeps_token)
             kw_step_set_fields(s, kw_step_lock_hash(s, slot), LIST(locks.items[i], {0}));
         else
             holds_key = true;

@@ -2,7 +2,7 @@
 #include "module/txn/locks/release.h"
 
 #include "module/txn/locks/step_lock.h"
-#include "module/txn/locks/step_token.h"
+#include "module/txn/node/reservation.h"
 
 /* Takes the name of a lock. See mark_if_locked() in eviction_guard.c. */
 static void evict_if_marked(struct kw_step *s, struct kw_text key) {
@@ -16,7 +16,7 @@ static void clean_up(struct kw_step *s, struct kw_text key, struct kw_text detai
     evict_if_marked(s, key);
     (void)kw_step_lock_skip_mark(&detail);
     (void)kw_expiry_resume(&s->expiry, key, detail);
-    if (kw_step_token_to_prefix(&key)) s->server->reserve(kw_step_token_reservation(key), s->since_ms, s->reserve_ms);
+    if (kw_stored_keys_is_token(key)) s->server->reserve(KW_TOKEN_RESERVATION, s->since_ms, s->reserve_ms);
 }
 
 /*

@@ -15,7 +15,7 @@ struct kw_step_lock kw_step_lock_parse(struct kw_text value) {
     return (struct kw_step_lock){{value.data, length}, kw_text_from(value, length + 1)};
 }
 
-/* A part counts as another transaction. Its name is not an ID, so a search for a deadlock ends there. */
+/* A part counts as another transaction. Its name is not an ID. */
 struct kw_step_lock kw_step_lock_find(struct kw_step *s, struct kw_text key) {
     int slot = kw_key_slot(key);
     struct kw_text value = TEXT("");

@@ -6,11 +6,11 @@
 
 #include "module/lib/key.h"
 
-/* A token is reserved like a slot. Its number is this plus the hash slot of its key prefix. */
-enum { KW_FIRST_TOKEN_RESERVATION = KW_SLOT_COUNT, KW_RESERVATION_COUNT = 2 * KW_SLOT_COUNT };
+/* The token is reserved like a slot with this number. */
+enum { KW_TOKEN_RESERVATION = KW_SLOT_COUNT, KW_RESERVATION_COUNT };
 
 /*
- * Reserves a slot or a token, unless an older reservation holds it. With `ttl_ms` 0, drops the reservation if it has
+ * Reserves a slot or the token, unless an older reservation holds it. With `ttl_ms` 0, drops the reservation if it has
  * exactly this priority. KW_NO_SLOT stands for the node.
  */
 void kw_reservation_set(int slot, uint64_t since_ms, uint64_t ttl_ms);

@@ -9,7 +9,7 @@
  *                          text of each script under its SHA1. parking.c and expiry_fields.c add their own fields.
  *   keyway:{TAG}ended:ID   Tombstone, which stops a delayed step from taking locks in this slot. It expires.
  *   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
- *   keyway:{TAG}token:P    Is locked as the token of the key prefix P, in one fixed slot. The key never exists.
+ *   keyway:{TAG}token:     Is locked as the token, in one fixed slot. 0.2.0 appends a key prefix. The key never exists.
  *   keyway:{TAG}evicted:K  Is locked to mark that the key K was evicted under its lock. The key never exists.
  *   keyway:{TAG}flush:N    Is locked while a script flushes database N, or all of them for -1. The key never exists.
  *   keyway:{TAG}tmp:N      Exists only during one step.
@@ -33,6 +33,10 @@
 /* While a large value is copied, one of these marks is in front of DETAIL. */
 #define KW_MARK_WRITTEN  "!" /* the transaction may have written to the key */
 #define KW_MARK_READABLE "~" /* it has not, so clients can read it: hops release no key before the last write */
+
+static inline bool kw_stored_keys_is_token(struct kw_text key) {
+    return kw_text_skip(&key, KW_TOKEN_PREFIX);
+}
 
 /* Returns true for the name of a large value's hidden copy. */
 static inline bool kw_stored_keys_is_large_copy(struct kw_text key) {

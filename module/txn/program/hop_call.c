@@ -1,6 +1,7 @@
 /* Rejects the calls that a script must not make, and passes the others to the journal or the emulator. */
 #include "module/txn/program/hop_call.h"
 
+#include "base/database_tags.h"
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/hop/hop.h"
 #include "module/txn/hop/journal_call.h"
@@ -35,19 +36,71 @@ static bool reaches_numbered_database(const struct kw_hop *h, const struct kw_se
     return false;
 }
 
-/* Returns the error of a call that is not allowed, or an empty text. */
-static struct kw_text check_call(struct kw_hop *h, const struct kw_server_command *command, struct kw_text_list argv,
-                                 struct kw_step_keys keys) {
-    if (keys.are_unknown) return KW_UNKNOWN_KEYS_ERROR;
+static bool is_other_database(struct kw_text number) {
+    long long database;
+    return kw_text_to_integer(number, &database) && database > 0 && database <= KW_LAST_DATABASE;
+}
+
+static bool uses_other_database(const struct kw_server_command *command, struct kw_text_list argv) {
+    if (kw_text_is(command->name, "select")) return is_other_database(argv.items[1]);
+    for (size_t i = 3; i + 1 < argv.count && kw_text_is(command->name, "copy"); i++)
+        if (kw_text_is(argv.items[i], "db") && is_other_database(argv.items[i + 1])) return true;
+    return kw_text_is(command->name, "move") || kw_text_is(command->name, "swapdb");
+}
+
+/* The proxy rejects these commands too, but cannot see a name that the script computes. */
+static bool is_unsupported(struct kw_text name) {
+    if (kw_text_is(name, "clusterscan") || kw_text_is(name, "migrate") || kw_text_is(name, "restore-asking"))
+        return true;
+    return kw_text_is(name, "pfdebug") || kw_text_is(name, "pfselftest") || kw_text_skip(&name, "slowlog|");
+}
+
+static bool has_internal_key(struct kw_text_list argv, struct kw_step_keys keys) {
+    for (size_t i = 0; i < keys.names.count; i++)
+        if (kw_key_is_internal(argv.items[keys.positions[i]])) return true;
+    return false;
+}
+
+/*
+ * Stops the script at a call that one server would run, but Keyway cannot. If the script could catch that error, it
+ * would continue with a part of its work missing, or in the wrong database. Returns true if it has done so.
+ */
+static bool rejects_script(struct kw_hop *h, const struct kw_server_command *command, struct kw_text_list argv,
+                           struct kw_step_keys keys) {
+    struct kw_text refusal = argv.items[argv.count - 1];
+    if (kw_text_is(command->name, "echo") && kw_text_skip(&refusal, "keyway:{refusal}")) { /* lua/scripts/refusal.lua */
+        kw_hop_reject_script(h, kw_reply_error_about(&h->step->scratch, TEXT("ERR "), refusal, TEXT(".")),
+                             TEXT("Remove that call."));
+    } else if (uses_other_database(command, argv)) {
+        kw_hop_reject_script(h, TEXT("ERR The script uses another database, which is not supported through Keyway."),
+                             TEXT("Keep its keys in one database, and select that before the call."));
+    } else if (is_unsupported(command->name)) {
+        struct kw_text_list reason =
+            LIST(TEXT("ERR The script calls '"), command->name, TEXT("', which is not supported through Keyway."));
+        struct kw_text fix = kw_text_is(command->name, "clusterscan") ? TEXT("Use SCAN, which covers all shards.")
+                                                                      : TEXT("Remove that call.");
+        kw_hop_reject_script(h, kw_arena_join(&h->step->scratch, reason), fix);
+    } else if (keys.are_unknown) {
+        kw_hop_reject_script(h,
+                             TEXT("CROSSSLOT The server does not report the keys of one of the script's commands, so "
+                                  "they cannot be locked."),
+                             TEXT("Run that command outside of the script."));
+    } else if (has_internal_key(argv, keys)) {
+        kw_hop_reject_script(h,
+                             TEXT("ERR Key names that begin with 'keyway:{', 'keyway:q{' or 'keyway:fence:{' are "
+                                  "reserved for Keyway, and the script uses one."),
+                             TEXT("Use another name."));
+    } else if (h->is_in_database_0 && reaches_numbered_database(h, command, argv, keys)) {
+        kw_hop_reject_script(h, TEXT("ERR The script uses a key name that is reserved for another database."),
+                             TEXT("Use another name."));
+    }
+    return h->is_suspended;
+}
+
+/* Returns the error with which one server rejects the call, or an empty text. */
+static struct kw_text check_call(struct kw_hop *h, const struct kw_server_command *command, struct kw_text_list argv) {
     if (command->may_replicate && h->is_read_only)
         return TEXT("-ERR Write commands are not allowed from read-only scripts.\r\n");
-    for (size_t i = 0; i < keys.names.count; i++) {
-        if (kw_key_is_internal(argv.items[keys.positions[i]]))
-            return TEXT("-ERR Key names that begin with 'keyway:{', 'keyway:q{' or 'keyway:fence:{' are reserved for "
-                        "Keyway\r\n");
-    }
-    if (h->is_in_database_0 && reaches_numbered_database(h, command, argv, keys))
-        return TEXT("-ERR The script uses a key name that is reserved for another database.\r\n");
     if (rejects_block_option(command, argv)) {
         struct kw_text reason = TEXT(" command is not allowed with BLOCK option from scripts\r\n");
         return kw_arena_join(&h->step->scratch, LIST(TEXT("-ERR "), argv.items[0], reason));
@@ -71,14 +124,10 @@ static struct kw_text run_call(struct kw_hop *h, struct kw_text_list argv) {
         return KW_SUSPENDED;
     }
     if (!command) return TEXT("-ERR Unknown Redis command called from script\r\n");
-    /* The proxy rejects this command too, but cannot see a name that the script computes. */
-    if (kw_text_is(command->name, "clusterscan")) {
-        return TEXT("-ERR 'clusterscan' is not supported through Keyway: it returns the stored key names of all "
-                    "databases. Use SCAN, which covers all shards\r\n");
-    }
-    struct kw_step_keys keys = kw_step_command_keys(s, command, argv);
-    struct kw_text error = check_call(h, command, argv, keys);
+    struct kw_text error = check_call(h, command, argv);
     if (error.len) return error;
+    struct kw_step_keys keys = kw_step_command_keys(s, command, argv);
+    if (rejects_script(h, command, argv, keys)) return KW_SUSPENDED;
 
     h->journal.denies_oom = command->denies_oom;
     if (!kw_key_list_shares_slot(keys.names) || kw_emulator_command_is_needed(argv, command)) {

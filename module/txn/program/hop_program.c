@@ -35,6 +35,10 @@ static bool end_commands(struct kw_hop *h, const struct kw_builder *replies, siz
     if (h->journal.deferred && !h->is_suspended) kw_journal_suspend(h, h->journal.deferred);
     if (h->is_refused) return false;
 
+    if (h->failure.len && h->undo.is_active) {
+        h->step->error = h->failure; /* the entire program is undone */
+        return false;
+    }
     if (h->failure.len) {
         for (size_t i = 0; i < count; i++) kw_builder_bulk(&h->replies, h->failure);
     } else if (h->is_suspended) {
@@ -141,9 +145,11 @@ static struct kw_text run_frame(struct kw_hop *h, struct kw_text frame, bool wri
     struct kw_journal_call call = {.name = TEXT("frame"), .writes = writes};
     if (argv.count > 0) call.keys = kw_step_command_keys(s, s->server->describe(argv), argv).names;
     kw_hop_key_declare(h, call.keys);
+    if (h->undo.is_active && kw_key_list_shares_slot(call.keys)) call.argv = argv;
 
     struct kw_text reply;
     if (!kw_journal_call_start(h, &call, &reply)) return reply;
+    if (kw_undo_runs_call(&h->undo)) return kw_undo_run(&h->undo, kw_step_command_resp_flag(s->resp));
     return kw_journal_record(h, kw_step_command_run(s, argv, writes));
 }
 

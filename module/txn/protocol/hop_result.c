@@ -5,34 +5,19 @@
  */
 #include "module/txn/protocol/hop_result.h"
 
-#include <string.h>
-
 #include "module/txn/hop/loop_prefetch.h"
-#include "module/txn/locks/step_token.h"
 
-enum { MAX_PREFIX_BYTES = 256 };
-
-/* Returns the longest prefix, up to a colon, of all keys that the hop has used. See kw_txn_prefix_of_token(). */
-static struct kw_text common_prefix(const struct kw_hop *h) {
-    struct kw_text prefix = h->used->name;
-    for (const struct kw_hop_key *key = h->used; key; key = key->next_used) {
-        while (!kw_step_token_covers(prefix, key->name)) {
-            const char *colon =
-                memrchr(prefix.data, ':', prefix.len < MAX_PREFIX_BYTES ? prefix.len : MAX_PREFIX_BYTES);
-            prefix.len = colon ? (size_t)(colon - prefix.data) : 0;
-        }
-    }
-    return prefix;
-}
-
-/* Returns the common prefix, and then the first keys that the hop has used, from which the proxy takes a sample. */
+/*
+ * Returns the first keys that the hop has used, from which the proxy takes a sample. An empty string precedes them,
+ * which a 0.2.0 proxy takes for their common prefix.
+ */
 static struct kw_text_list describe_used_keys(const struct kw_hop *h) {
-    enum { MAX_NAMES = 16 }; /* at least KW_TXN_USED_KEYS_MAX */
+    enum { MAX_NAMES = 16, MAX_NAME_BYTES = 256 }; /* the first is at least KW_TXN_USED_KEYS_MAX */
     struct kw_builder names = {.arena = &h->step->arena};
-    kw_builder_push(&names, common_prefix(h));
+    kw_builder_push(&names, TEXT(""));
     for (const struct kw_hop_key *key = h->used; key && kw_builder_list(&names).count <= MAX_NAMES;
          key = key->next_used) {
-        if (key->name.len <= MAX_PREFIX_BYTES) kw_builder_push(&names, key->name);
+        if (key->name.len <= MAX_NAME_BYTES) kw_builder_push(&names, key->name);
     }
     return kw_builder_list(&names);
 }

@@ -49,13 +49,12 @@ static struct kw_text_list replace_item(struct kw_arena *arena, struct kw_text_l
 
 /* Takes what hop.lua supplies after that pause. Returns false, and fails the step, if it is malformed. */
 static bool take_supplies(struct kw_hop *h, struct kw_text_list args) {
-    enum { RESULTS, SOURCE, FRAME, COUNT };
+    enum { RESULTS, SOURCE, COUNT }; /* the script of 0.2.0 passes one more */
     struct kw_step *s = h->step;
-    if (!kw_step_check_request(s, args.count == COUNT)) return false;
+    if (!kw_step_check_request(s, args.count >= COUNT)) return false;
     if (h->has_results) h->packed_results = kw_arena_copy(&s->arena, args.items[RESULTS]);
     if (h->kind != KW_HOP_LATER && lacks_source(h))
         h->sources = replace_item(&s->arena, h->sources, 1, args.items[SOURCE]);
-    if (h->kind == KW_HOP_FORWARDED) h->frames = replace_item(&s->arena, h->frames, 0, args.items[FRAME]);
     return true;
 }
 
@@ -129,19 +128,25 @@ static struct kw_text first_wanted(const struct kw_hop *h) {
     return kw_builder_list(&h->wanted).items[0];
 }
 
-/* A hop that was suspended before it wrote can give up, so that the coordinator starts over in a better way. */
+/* A suspended hop that has not written, or has been undone, can give up, so that the coordinator starts over in a
+ * better way. */
 static bool should_restart(struct kw_hop *h) {
     const struct kw_step *s = h->step;
     if (!h->is_suspended || h->has_written) return false;
+    if (s->flags.undoes) return true;               /* only the token's holder waits for keys while it has locks */
     if (s->flags.tries_home) return true;           /* it can then lock the other shards */
     if (s->flags.may_move && !h->used) return true; /* it can choose a better home */
     if (!h->can_lock) return true;                  /* it can read without locks */
-    /* It can take the token before it locks an undeclared key. */
+    /* A 0.2.0 proxy can take a token before it locks an undeclared key. */
     return s->flags.may_restart && !kw_hop_key_get(h, first_wanted(h))->is_declared;
 }
 
 static void reply_with_restart(struct kw_hop *h) {
     struct kw_step *s = h->step;
+    if (h->needs_token) {
+        kw_step_status(s, "TOKEN");
+        return;
+    }
     const char *obstacle = h->obstacle ? h->obstacle : "OK";
     kw_step_status(s, "RESTART");
     kw_builder_bulk(&s->reply, first_wanted(h));
@@ -293,25 +298,18 @@ static bool open_forwarded(struct kw_hop *h) {
     return true;
 }
 
-/* If the script needs another shard, one of these errors makes the proxy start a coordinator. */
-static void hand_over(struct kw_step *s, struct kw_text code) {
-    if (!kw_step_has_failed(s)) s->error = kw_arena_join(&s->arena, LIST(code, s->id, TEXT("\r\n")));
-}
-
+/* This error makes the proxy start a coordinator. */
 static void finish_forwarded(struct kw_hop *h) {
     struct kw_step *s = h->step;
     if (!h->is_suspended) return;
-    if (!h->has_written) {
-        s->server->count_rejection(s->home_slot);
-        hand_over(s, TEXT("-KWRESTART "));
+    if (s->flags.confined || h->has_written) {
+        kw_hop_reject_script(h, TEXT("TRYAGAIN The script had to stop for a flush or a change of the key families."),
+                             TEXT("Call it again if that is safe."));
+        s->error = h->failure;
         return;
     }
-    if (pause_to_store(h, true)) return;
     s->server->count_rejection(s->home_slot);
-    kw_hop_complete_id(h);
-    s->keys = kw_hop_script_keys(h, kw_reply_strings(&s->arena, h->frames.items[0]));
-    commit_hops(h);
-    hand_over(s, TEXT("-KWSUSPENDED "));
+    s->error = kw_arena_join(&s->arena, LIST(TEXT("-KWRESTART "), s->id, TEXT("\r\n")));
 }
 
 /* ---- The request */
@@ -348,6 +346,7 @@ static bool is_valid_request(const struct kw_hop *h) {
     if (h->frames.count != h->kinds.len || h->sources.count % 2 != 0) return false;
     if (s->flags.merged && !starts_only_scripts(h)) return false;
     if (s->flags.resumable && (h->kind != KW_HOP_LATER || !is_single_script(h))) return false;
+    if (s->flags.undoes && (h->kind != KW_HOP_FIRST || s->flags.merged || h->segments.count > 0)) return false;
     if (s->flags.copies && !may_use_copies(h)) return false;
     bool starts_at_key = h->kind == KW_HOP_LATER && !s->flags.at_home;
     return !starts_at_key || s->keys.count == 1;
@@ -378,7 +377,17 @@ static bool open_hop(struct kw_hop *h) {
     return false;
 }
 
+static void end_undo(struct kw_hop *h) {
+    if (!h->is_suspended && !kw_step_has_failed(h->step)) {
+        kw_undo_commit(&h->undo);
+        return;
+    }
+    kw_undo_roll_back(&h->undo);
+    h->has_written = false;
+}
+
 static void finish_hop(struct kw_hop *h) {
+    if (h->undo.is_active) end_undo(h);
     if (kw_step_has_failed(h->step)) return;
     /* A status would not reach the proxy of a forwarded script, so a refused one needs its error too. */
     if (h->is_refused && h->kind != KW_HOP_FORWARDED) return;
@@ -400,6 +409,7 @@ bool kw_hop_steps_start(struct kw_step *s) {
                          .wanted.arena = &s->arena,
                          .deferred.arena = &s->arena};
     if (!open_hop(h)) return h->state == KW_HOP_REPEATING;
+    if (h->kind == KW_HOP_FORWARDED || s->flags.undoes) kw_undo_start(&h->undo, s);
     if (kw_hop_program_run(h)) return true;
     finish_hop(h);
     return h->state == KW_HOP_STORING;

@@ -187,13 +187,17 @@ struct open_key {
     int type;
 };
 
-/* Only a lookup for writing is not counted as a hit or a miss. */
-static struct open_key open_named(struct kw_text name) {
+static struct open_key open_with(struct kw_text name, int mode) {
     KW_MODULE_ASSERT(current.context); /* the filter has none */
     struct open_key opened = {.name = kw_string_new(name)};
-    opened.key = rm.OpenKey(current.context, opened.name, RM_OPEN_READ | RM_OPEN_WRITE | RM_OPEN_NO_TOUCH);
+    opened.key = rm.OpenKey(current.context, opened.name, mode);
     opened.type = rm.KeyType(opened.key);
     return opened;
+}
+
+/* Only a lookup for writing is not counted as a hit or a miss. */
+static struct open_key open_named(struct kw_text name) {
+    return open_with(name, RM_OPEN_READ | RM_OPEN_WRITE | RM_OPEN_NO_TOUCH);
 }
 
 static void close_named(struct open_key opened) {
@@ -324,6 +328,56 @@ static bool may_have_field_ttls(void) {
     return kw_server_catalog_find(KW_LIST(KW_TEXT("HPEXPIRETIME"))) && kw_server_info_may_have_field_ttls();
 }
 
+static enum kw_key_type type_of(struct open_key opened) {
+    switch (opened.type) {
+    case RM_TYPE_STRING: return KW_TYPE_STRING;
+    case RM_TYPE_LIST: return KW_TYPE_LIST;
+    case RM_TYPE_HASH: return KW_TYPE_HASH;
+    case RM_TYPE_SET: return KW_TYPE_SET;
+    case RM_TYPE_ZSET: return KW_TYPE_ZSET;
+    case RM_TYPE_STREAM: return KW_TYPE_STREAM;
+    case RM_TYPE_MODULE: return KW_TYPE_MODULE;
+    default: return KW_TYPE_OTHER;
+    }
+}
+
+static bool hash_may_have_field_ttls(rm_key *hash) {
+    if (rm.HashFieldMinExpire) return rm.HashFieldMinExpire(hash) >= 0;
+    return kw_server_catalog_find(KW_LIST(KW_TEXT("HPEXPIRETIME"))) != NULL;
+}
+
+/*
+ * A server reports a type that its API does not know as empty, and an undo would then delete that key. Only a lookup
+ * for reading shows whether it exists. Before Redis 7.2, that would count as a miss, but all types are known there.
+ */
+static struct kw_key_info inspect(struct kw_text key) {
+    const int quiet_read = RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS;
+    bool may_have_new_types = rm.CachedMicroseconds != NULL;
+    struct open_key opened = may_have_new_types ? open_with(key, quiet_read) : open_named(key);
+    struct kw_key_info info = {.expiry_ms = KW_NO_KEY};
+    if (may_have_new_types ? opened.key != NULL : opened.type != RM_TYPE_EMPTY) {
+        info.type = type_of(opened);
+        info.may_have_field_ttls = info.type == KW_TYPE_HASH && hash_may_have_field_ttls(opened.key);
+        info.length = (long long)rm.ValueLength(opened.key);
+        info.expiry_ms = rm.GetAbsExpire(opened.key);
+    }
+    close_named(opened);
+    return info;
+}
+
+static bool get_score(struct kw_text key, struct kw_text member, double *score) {
+    struct open_key opened = open_named(key);
+    rm_string *name = kw_string_new(member);
+    bool exists = rm.ZsetScore(opened.key, name, score) == RM_OK;
+    rm.FreeString(NULL, name);
+    close_named(opened);
+    return exists;
+}
+
+static bool sends_notifications(void) {
+    return rm.GetNotifyKeyspaceEvents() != 0;
+}
+
 static void notify(const char *event, struct kw_text key) {
     rm_string *name = kw_string_new(key);
     rm.NotifyKeyspaceEvent(current.context, RM_ON_GENERIC, event, name);
@@ -426,6 +480,9 @@ static struct kw_step_server server = {
     .get_expiry = get_expiry,
     .set_expiry = set_expiry,
     .may_have_field_ttls = may_have_field_ttls,
+    .inspect = inspect,
+    .get_score = get_score,
+    .sends_notifications = sends_notifications,
     .notify = notify,
     .is_awaited = is_awaited,
     .unblock = unblock,

@@ -3,14 +3,13 @@
 
 #include "module/lib/reply.h"
 
-#define EVENTS_CHANNEL KW_TEXT("__keyway__:events")
-
 bool kw_txn_notification_mark(const struct kw_step_server *server, struct kw_arena *arena, struct kw_text marker) {
-    struct kw_text_list numsub = KW_LIST(KW_TEXT("PUBSUB"), KW_TEXT("NUMSUB"), EVENTS_CHANNEL);
+    struct kw_text_list numsub = KW_LIST(KW_TEXT("PUBSUB"), KW_TEXT("NUMSUB"), KW_NOTIFICATION_CHANNEL);
     struct kw_text_list subscribers = kw_reply_elements(arena, server->call(arena, numsub, KW_CALL_LOCAL));
     if (subscribers.count != 2 || kw_reply_head(subscribers.items[1]).integer == 0) return false;
     struct kw_text_list myid = KW_LIST(KW_TEXT("CLUSTER"), KW_TEXT("MYID"));
     struct kw_text id = kw_reply_string(server->call(arena, myid, KW_CALL_LOCAL));
     struct kw_text message = kw_arena_join(arena, KW_LIST(id.len ? id : KW_TEXT("-"), KW_TEXT(" "), marker));
-    return !kw_reply_is_error(server->call(arena, KW_LIST(KW_TEXT("PUBLISH"), EVENTS_CHANNEL, message), KW_CALL_LOCAL));
+    return !kw_reply_is_error(
+        server->call(arena, KW_LIST(KW_TEXT("PUBLISH"), KW_NOTIFICATION_CHANNEL, message), KW_CALL_LOCAL));
 }

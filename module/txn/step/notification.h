@@ -3,6 +3,8 @@
 
 #include "module/txn/step/server_table.h"
 
+#define KW_NOTIFICATION_CHANNEL KW_TEXT("__keyway__:events") /* of the markers */
+
 /*
  * Tells the proxies how to treat the next notifications. lua/scripts/event_markers.h lists the markers. Returns true if
  * the marker "end" must follow.

@@ -22,6 +22,25 @@ enum {
 
 enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2, KW_MAX_ID_LEN = 80 };
 
+enum kw_key_type {
+    KW_TYPE_NONE,
+    KW_TYPE_STRING,
+    KW_TYPE_LIST,
+    KW_TYPE_HASH,
+    KW_TYPE_SET,
+    KW_TYPE_ZSET,
+    KW_TYPE_STREAM,
+    KW_TYPE_MODULE,
+    KW_TYPE_OTHER, /* of a newer server */
+};
+
+struct kw_key_info {
+    enum kw_key_type type;
+    bool may_have_field_ttls;
+    long long length;    /* in elements, or in bytes for a string */
+    long long expiry_ms; /* as from get_expiry() */
+};
+
 /* What a process remembers between steps. The server sets the first four fields. */
 struct kw_step_node {
     long long process;          /* a positive number that no other process of the shard has had */
@@ -66,7 +85,8 @@ struct kw_step_server {
     /* Stores up to argv.count positions of keys, in any order. Returns their number, or KW_UNKNOWN_KEYS. */
     int (*find_keys)(struct kw_text_list argv, size_t *positions);
 
-    /* Internal keys. `pairs` alternates fields and values, and a value without data deletes its field. */
+    /* For internal keys, except the first. `pairs` alternates fields and values, and a value without data deletes its
+     * field. */
     struct kw_text (*get_field)(struct kw_arena *arena, struct kw_text hash,
                                 struct kw_text field); /* without data if it is missing */
     struct kw_text_list (*get_fields)(struct kw_arena *arena, struct kw_text hash);
@@ -84,8 +104,13 @@ struct kw_step_server {
     /* A Unix time in milliseconds, or one of the constants above. Clients do not see a change as a write. */
     long long (*get_expiry)(struct kw_text key);
     bool (*set_expiry)(struct kw_text key, long long at_ms);
+    /* These two read a client's key, which can be missing, at a fraction of the cost of a command. */
+    struct kw_key_info (*inspect)(struct kw_text key);
+    bool (*get_score)(struct kw_text key, struct kw_text member, double *score); /* false if there is no such member */
     /* Returns false if no hash field on this node has a TTL. */
     bool (*may_have_field_ttls)(void);
+    /* Returns false if keyspace notifications are turned off. */
+    bool (*sends_notifications)(void);
     /* Publishes a generic keyspace notification. */
     void (*notify)(const char *event, struct kw_text key);
     /* Returns true if a client waits for the key's next element, and the key has fewer elements than this. */

@@ -27,17 +27,20 @@
     X(writes)           /* the batch is not read-only */                                                               \
     X(read_only)        /* the forwarded script must not write, not even to temporary keys */                          \
     X(in_database_0)    /* the forwarded script belongs to database 0 */                                               \
-    X(has_token)        /* it holds or wants a token */                                                                \
+    X(has_token)        /* it holds or wants the token */                                                              \
+    X(keeps_token)      /* parking does not release that */                                                            \
+    X(undoes)           /* the first hop either finishes the program, or is undone */                                  \
+    X(confined)         /* no coordinator can take over the forwarded script */                                        \
     X(tries_home)       /* the first hop gives up before it writes or leaves its shard */                              \
     X(may_move)         /* it gives up if its first key is on another shard */                                         \
-    X(may_restart)      /* it gives up before it locks an undeclared key */                                            \
+    X(may_restart)      /* from 0.2.0: it gives up before it locks an undeclared key */                                \
     X(at_home)          /* the hop starts at the transaction record */                                                 \
     X(has_written)      /* an earlier hop has written */                                                               \
     X(has_more)         /* more commands follow those in the request */                                                \
     X(stops)            /* from 0.2.0: the script may only catch up on its deferred writes */                          \
     X(resumable)        /* the hop runs one script as a coroutine: see hop/coroutine.h */                              \
     X(releases)         /* a finished transaction releases its slots */                                                \
-    X(deadlocked)       /* the calls that wait for the request's other key fail */                                     \
+    X(deadlocked)       /* from 0.2.0: the calls that wait for the request's other key fail */                         \
     X(takes_lock)       /* the hop may lock its first key itself */                                                    \
     X(leaves_tombstone) /* no delayed hop may do that anymore */                                                       \
     X(take_over)        /* the caller is going to finish the transaction */                                            \

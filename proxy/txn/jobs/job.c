@@ -53,28 +53,21 @@ void kw_txn_job_start(struct kw_worker *worker, struct kw_txn_job *job) {
     options.serves_waiter = job->on_reply != NULL;
     options.history = job->history;
     options.takes_token = job->takes_token;
-    options.token_levels = job->token_levels;
+    options.token_refusal = job->token_refusal;
     options.expects_reads = job->expects_reads;
     kw_async_begin(worker, job->client);
     if (kw_txn_program_may_write(&job->program)) kw_txn_queue_note_overlaps(scheduler, &job->program);
     bool spares_home = choose_home(scheduler, job, &options);
     options.client_watches = job->watches != NULL;
-    struct kw_txn *txn = job->resumed_id.data ? kw_txn_recovery_resume(&job->resumed_id, &job->program, &options, &time)
-                                              : kw_txn_new(&job->program, &options, &time);
-    KW_ASSERT(txn);
+    struct kw_txn *txn = kw_txn_new(&job->program, &options, &time);
     struct kw_txn_run *run = kw_txn_run_new(scheduler, txn, kw_durable_required(worker, job->client));
     run->job = *job;
-    run->job.resumed_id.data = NULL; /* it was borrowed */
     job->watches = NULL;
     job->embedded = NULL;
     run->spares_home = spares_home;
     if (job->client->plan.flags & KW_REQF_WRAPPED_SCRIPT)
         kw_txn_run_time_step(run, job->client->attempt.sent_us, true); /* its first hop */
-    if (job->resumed_id.data) {
-        kw_txn_run_wake(run); /* it already holds locks, for which the runs ahead of it in the queue may be waiting */
-    } else {
-        kw_txn_queue_add(run);
-    }
+    kw_txn_queue_add(run);
 }
 
 /* ---- Finishing */

@@ -161,8 +161,7 @@ static bool claim_at(const struct kw_txn_run *run, const struct kw_txn *txn, siz
     } else if (run->takes_home_turn) {
         *claim = (struct claim){meeting_hash(run), AT_HOME_OF_BATCH};
     } else if (run->job.takes_token) {
-        struct kw_arg prefix = kw_txn_prefix_of_token(txn);
-        *claim = (struct claim){kw_hash(prefix.data, prefix.len), LOCKED};
+        *claim = (struct claim){kw_hash("", 0), LOCKED}; /* stands for the token */
     } else {
         return false;
     }

@@ -12,10 +12,9 @@ struct kw_txn_job {
     struct kw_request *client;       /* gets `is_async`, so the transaction finishes even if the client disconnects */
     struct kw_watch_set *watches;    /* owned; the client's WATCH state, or NULL */
     bool takes_token, expects_reads; /* see struct kw_txn_options */
-    unsigned token_levels;           /* likewise */
+    const char *token_refusal;       /* likewise */
     bool is_node_wide;               /* one of its scripts may call FLUSHDB or a similar command */
     bool may_publish;                /* one of its commands or scripts may send a message */
-    struct kw_arg resumed_id;        /* ID of a transaction that a forwarded script committed, or data == NULL */
     struct kw_txn_history history;   /* from its canceled batches */
     bool is_resent;                  /* a node has lost its writes, and it runs again */
     /* If set, receives the reply once instead of the client, and may modify it. */

@@ -12,14 +12,14 @@
 #include "proxy/txn/load/hot_key.h"
 #include "proxy/txn/load/load.h"
 
-enum { MAX_COPIED_KEYS = 16 };
-
 static bool may_copy(const struct kw_txn_job *job) {
-    const struct kw_txn_program *program = &job->program;
     if (job->client->plan.flags & KW_REQF_TRACKING) return false; /* a node tracks no reads of a copy */
     if (!kw_shortcuts_allow(KW_SHORTCUT_COPIES)) return false;
-    if (job->takes_token || job->resumed_id.data) return false;
-    return program->script_writes && !job->expects_reads && program->key_count <= MAX_COPIED_KEYS;
+    return !job->takes_token && job->program.key_count <= KW_TXN_MAX_COPIED_KEYS;
+}
+
+static bool starts_on_copies(const struct kw_txn_job *job) {
+    return may_copy(job) && job->program.script_writes && !job->expects_reads;
 }
 
 static struct kw_script_profile *profile_of(struct kw_worker *worker, const struct kw_txn_source *source) {
@@ -36,7 +36,8 @@ bool kw_script_strategy_choose(struct kw_worker *worker, struct kw_txn_job *job,
     size_t hottest = kw_txn_hot_key_find(worker, program);
     options->prefetch_delay_hops = profile->prefetch_delay_hops;
     options->expects_conflicts = kw_script_profile_expects_conflicts(profile);
-    options->copies_keys = may_copy(job) && kw_script_profile_tries_copies(profile);
+    options->may_copy = may_copy(job);
+    options->copies_keys = starts_on_copies(job) && kw_script_profile_tries_copies(profile);
     if (options->copies_keys && hottest != SIZE_MAX) {
         program->home_key = hottest;
     } else {
@@ -64,8 +65,7 @@ void kw_script_strategy_learn(struct kw_worker *worker, const struct kw_txn_prog
         if (summary->invalid_script && program->source_count == 1)
             kw_features.forget_script(worker, (struct kw_arg){source->text.data, source->text.len});
         struct kw_script_profile *profile = profile_of(worker, source);
-        kw_script_profile_record_reach(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
-                                       kw_worker_now_us(worker));
+        kw_script_profile_record_reach(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary);
         if (!summary->ran || !summary->distributed || program->is_multi) continue;
         if (!had_outdated_home(worker, program, profile, summary)) kw_script_profile_record(profile, summary);
     }
@@ -77,11 +77,9 @@ bool kw_script_strategy_try_merge(struct kw_worker *worker, struct kw_txn_job *j
     /* The scripts of a batch run inside one outer script, whose state these could change for the others. */
     const unsigned shares_state =
         KW_SCRIPT_SETS_MODE | KW_SCRIPT_RANDOMSEED | KW_SCRIPT_GLOBALS | KW_SCRIPT_ENVIRONMENTS | KW_SCRIPT_UNKNOWN_API;
-    /* A shard channel is locked like an undeclared key, which can take long or deadlock. */
-    const unsigned locks_on_demand = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_NAMES_SPUBLISH;
     struct kw_txn_program *program = &job->program;
-    if (!kw_txn_program_is_lone_script(program) || !may_copy(job)) return false;
-    if (kw_script_get_facts(job->embedded)->flags & (shares_state | locks_on_demand)) return false;
+    if (!kw_txn_program_is_lone_script(program) || !starts_on_copies(job)) return false;
+    if (program->has_undeclared || kw_script_get_facts(job->embedded)->flags & shares_state) return false;
     const struct kw_script_profile *profile = profile_of(worker, program->sources);
     use_learned_home(program, profile);
     if (!kw_txn_load_spans_shards(worker, program)) return true;

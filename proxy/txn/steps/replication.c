@@ -2,6 +2,7 @@
 #include "proxy/txn/steps/replication.h"
 
 #include "base/alloc.h"
+#include "cluster/txn/steps/outcome.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
@@ -85,11 +86,16 @@ static void on_doubt(struct kw_link *link, struct kw_request *waiter, bool sent 
     kw_worker_wake(link->worker);
 }
 
-/* A rejected step has written nothing, and the node may have no replica that would confirm it. */
+/* Such a step has no result for the client, and the node may have no replica that would confirm it. */
+static bool has_left_nothing(const struct kw_txn_transfer *transfer) {
+    if (kw_txn_error_is_rejection(transfer->reply, transfer->reply_len)) return true;
+    return transfer->call->script && kw_txn_outcome_is_restart(&(struct kw_arg){transfer->reply, transfer->reply_len});
+}
+
 void kw_txn_replication_finish(struct kw_txn_transfer *transfer) {
     static const struct kw_reply_handler handler = {.reply = on_confirmed, .lost = on_doubt};
     bool is_sealed = transfer->state == KW_TRANSFER_REPLICATING || transfer->read;
-    if (!is_sealed || !transfer->reply || kw_txn_error_is_rejection(transfer->reply, transfer->reply_len)) {
+    if (!is_sealed || !transfer->reply || has_left_nothing(transfer)) {
         complete(transfer);
         return;
     }

@@ -35,5 +35,5 @@ def test_every_code_is_documented():
 
 
 def test_every_documented_code_exists():
-    # These come from the server module, and the proxy passes them on.
-    assert codes_on_page() - codes_in_sources() == {"LOCKED", "DEADLOCK"}
+    # This one comes from the server module, and the proxy passes it on.
+    assert codes_on_page() - codes_in_sources() == {"LOCKED"}

@@ -168,66 +168,17 @@ class HeldTransactions(FaultTest):
         watcher.ok("WATCH", self.b)
         self.assertEqual(watcher.pipeline(multi(("SET", state, "shipped"))), [b"OK", b"QUEUED", [b"OK"]])
 
-    def test_deadlock_between_scripts_that_first_leave_their_shards(self):
-        script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1]) -- %s"
-        clients = self.client(), self.client()
-        for client, key in zip(clients, (self.a, self.b)):
-            for _ in range(20):  # a script takes the token until it has stayed on its shard several times
-                client.ok("EVAL", script % key, 1, key, key)
-        self.reset()
-        self.freeze(self.home, self.participant)
-        replies = []
-        for client, node, keys in zip(clients, (self.home, self.participant), ((self.a, self.b), (self.b, self.a))):
-            replies.append(send(client, [("EVAL", script % keys[0], 1, *keys)]))
-            wait_until(lambda: has_record(node), what="the script to commit")
-        self.thaw(self.home, self.participant)
-        victim, winner = sorted((reply() for reply in replies), key=lambda reply: not isinstance(reply, ReplyError))
-        self.assertError(victim, "DEADLOCK")
-        self.assertEqual(winner, 102)
-        self.assertEqual(sorted(self.balances()), [101, 102])
-
-    def test_a_script_that_stays_in_its_prefix_is_not_the_victim_of_a_deadlock(self):
-        """The other script is older. It has either no token, or one of another prefix."""
-        a, b = "queue:1:" + self.a, "queue:1:" + self.b
-        script = "redis.call('INCR', ARGV[1]) return redis.call('INCR', ARGV[2]) -- %s"
-        for kind, usual in (("no token", "queue:2:" + self.b), ("other token", "queue:2:" + self.cluster.key(OTHER))):
-            with self.subTest(kind):
-                regular, first = ("EVAL", script % "regular", 1, a, a, b), "queue:2:" + self.b
-                self.assertNoErrors(self.c.pipeline([regular] * 10 + [("EVAL", script % kind, 1, first, first, usual)] * 10))
-                wait_until(lambda: not any(has_locks(self.cluster.primary_of(shard)) for shard in range(3)), what="the releases")
-                self.freeze(self.home, self.participant)
-                intruder = send(self.client(), [("EVAL", script % kind, 1, first, b, a)])
-                wait_until(lambda: has_record(self.participant), what="the intruder to commit")
-                reply = send(self.c, [regular])
-                wait_until(lambda: has_record(self.home), what="the regular script to commit")
-                self.thaw(self.home, self.participant)
-                self.assertNoErrors([reply()])
-                self.assertError(intruder(), "DEADLOCK")
-
-    def test_scripts_wait_only_for_the_tokens_of_related_prefixes(self):
-        def key(prefix, shard):
-            return prefix + ":" + self.cluster.key(shard, "")
-
-        def call(prefix, other_prefix, shard=PARTICIPANT):
-            """Each pair of depths has its own script, because the proxy learns how far a script reaches."""
-            script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1]) -- %d %d" % (prefix.count(":"), prefix == other_prefix)
-            return "EVAL", script, 1, key(prefix, shard), key(other_prefix, OTHER)
-
-        calls = {"unrelated": call("app:q2", "app:q2"), "narrower": call("app:q1:x", "app:q1:x"), "wider": call("app:q3", "app:q4")}
-        second_proxy, held = self.coordinator_client(), call("app:q1", "app:q1", HOME)
-        self.assertNoErrors(self.c.pipeline([held] * 10) + second_proxy.pipeline(list(calls.values()) * 10))
-        for name, command in calls.items():
-            with self.subTest(name):
-                reply = self.hold_after_commit([held])
-                attempts = self.cluster.primary_of(OTHER).calls("kw.step")
-                result = send(second_proxy, [command])
-                if name == "unrelated":
-                    self.assertEqual(result(), 11)
-                else:
-                    wait_until(lambda: self.cluster.primary_of(OTHER).calls("kw.step") > attempts + 10, what="the script to retry")
-                    self.assertEqual(self.c("GET", command[3]), b"10")
-                self.thaw(self.home)
-                self.assertNoErrors([reply()] + ([] if name == "unrelated" else [result()]))
+    def test_a_script_that_needs_a_key_of_the_token_s_holder_waits_without_writes(self):
+        """The holder has written `a` and needs `b`. The other script writes `b` first, and then needs `a`."""
+        opposite = ("EVAL", "redis.call('DECRBY', KEYS[1], 5) return redis.call('INCRBY', ARGV[1], 5)", 1, self.b, self.a)
+        second_proxy = self.coordinator_client()
+        reply = self.hold_after_commit(self.transfers["undeclared key"])
+        steps, calls = self.home.calls("kw.step"), self.participant.calls("decrby")
+        result = send(second_proxy, [opposite])
+        wait_until(lambda: self.participant.calls("decrby") > calls and self.home.calls("kw.step") > steps, what="the script to run")
+        self.assertEqual(self.participant("EVAL", PEEK, 0, self.b), b"100")
+        self.thaw(self.home)
+        self.assertEqual((reply(), result(), self.balances()), (70, 75, [75, 125]))
 
     def test_another_proxy_finishes_a_loop_with_deferred_writes(self):
         """The loop alternates between two shards, and then needs a key on the third one."""
@@ -236,7 +187,7 @@ class HeldTransactions(FaultTest):
         self.c.ok("MSET", *[word for key in keys for word in (key, 0)])
         client = self.coordinator_client()
         self.freeze(self.home)
-        send(client, [("EVAL", script, 1, self.b, self.a, *keys)])
+        send(client, [self.with_token(script, self.b, self.a, *keys)])
         wait_until(self.home.awaits_replicas, what="the last call to wait for the replica")
         last_counts = [self.cluster.owner(harness.slot_of(key))("EVAL", PEEK, 0, key) for key in keys[-2:]]
         self.assertEqual(sorted(last_counts), [b"0", b"1"])
@@ -245,7 +196,7 @@ class HeldTransactions(FaultTest):
         self.assertEqual(self.balances(), [101, 100])
         self.assertEqual(set(self.c("MGET", *keys)), {b"1"})
 
-    def test_finished_wait_is_not_part_of_deadlock(self):
+    def test_a_finished_wait_is_removed_from_the_record(self):
         lock = (lock_hash(self.b), self.b)
         self.participant("EVAL", ENTER_AND_CALL, 0, "HSET", *lock, "holder")
         self.addCleanup(self.participant, "EVAL", ENTER_AND_CALL, 0, "HDEL", *lock)

@@ -165,7 +165,8 @@ class WithModule(LimitsTest):
         self.c.ok("SET", "{a}large", "x" * (1 << 20))
         script = "for i = 1, 140 do redis.call('GET', KEYS[1] .. 'large') end return redis.call('INCR', ARGV[1])"
         self.assertEqual(self.c("EVAL", script, 1, "{a}", "{a}count"), 1)
-        self.assertError(self.c("EVAL", script, 1, "{a}", "{b}count"), "ERR The script has read too much")
+        self.assertEqual(self.c("EVAL", script, 1, "{a}", "{b}count"), 1)  # on a copy, which needs no journal
+        self.assertError(self.c("EVAL", script.replace("INCR", "PFADD"), 1, "{a}", "{b}log"), "ERR The script has read too much")
 
 
 class WithoutMetadataService(LimitsTest):
@@ -192,10 +193,16 @@ class WithoutMetadataService(LimitsTest):
         read_first = "redis.call('GET', ARGV[1]) redis.call('INCR', KEYS[1])"
         self.assertRejected([*WRITES, [("EVAL", read_first, 1, "a", "b")], ["WATCH a b", *multi("INCR a")]], "CROSSSLOT", "meta-nodes")
 
-    def test_an_undeclared_key_after_a_write_fails_that_call(self):
-        reply = self.c("EVAL", "redis.call('INCR', KEYS[1]) redis.call('INCR', ARGV[1])", 1, "a", "b")
-        self.assertError(reply, "CROSSSLOT The script accessed 'b' on another shard after it had written")
-        self.assertEqual(self.c("MGET", "a", "b"), [b"1", None])
+    def test_an_undeclared_key_after_a_write_undoes_the_script(self):
+        script = "redis.call('INCR', KEYS[1]) redis.call(ARGV[2], '{a}large') redis.call('INCR', ARGV[1])"
+        self.c.ok("SETRANGE", "{a}large", 9000000, "x")
+        for _ in range(WARM_UP_CALLS):
+            self.assertError(self.c("EVAL", script, 1, "a", "b", "STRLEN"), "CROSSSLOT Cannot write to keys on different shards")
+            self.assertError(self.c("EVAL", "redis.call('INCR', KEYS[1]) redis.call('FLUSHDB')", 1, "a"), "CROSSSLOT The script flushes")
+        self.assertEqual(self.c("EXISTS", "a", "b", "{a}large"), 1)
+        # This write is too large to undo, and the token is unavailable.
+        self.assertIn("Its earlier writes remain.", str(self.c("EVAL", script, 1, "a", "b", "DEL")))
+        self.assertEqual(self.c("MGET", "a", "b", "{a}large"), [b"1", None, None])
 
 
 @pytest.mark.core

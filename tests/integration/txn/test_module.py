@@ -778,7 +778,8 @@ class Commands(ModuleTest):
             return self.c("EVAL", script, 0, self.forwarded("limits_memory"), *command)[0]
 
         self.assertEqual(call("SET", self.a, 1), b"OK")
-        self.assertError(call("HSET", harness.lock_hash(self.a), "x", 1), "reserved")
+        self.assertError(call("HSET", harness.lock_hash(self.a), "x", 1), "KWSTOP")
+        self.assertEqual(self.admin("KEYS", "keyway:{*}locks"), [])
         self.admin.ok("EVAL", module_steps.ENTER_AND_CALL, 0, "HSET", harness.lock_hash(self.a), self.a, "other")
         self.assertError(call("SET", self.a, 2), "KWSTOP")
 

@@ -46,7 +46,7 @@ class Bounds(ComparisonTest):
                 self.fill(tag, 2000)
             before = self.calls("unlink")
             self.assertFlushes(command)
-            self.assertEqual(self.calls("unlink"), before)
+            self.assertLess(self.calls("unlink") - before, 10)  # undoing the script's first run deletes its new keys
 
     def test_a_flush_that_must_keep_keys_takes_one_page_per_hop(self):
         other = self.client()
@@ -103,6 +103,7 @@ class Bounds(ComparisonTest):
           for i = 1, 12000 do redis.call('INCR', KEYS[1] .. i) redis.call('PEXPIRE', KEYS[1] .. i, 50000) end
         end
         redis.call('INCR', ARGV[1])
+        redis.call('BITFIELD', ARGV[1]) -- cannot run on a copy
         return redis.call('INCR', KEYS[1] .. 12000)"""
         before = self.cluster.replicas_of(self.node_of("a"))[0].calls("persist")
         self.assertEqual(self.c("EVAL", script, 1, "{a}", "b"), 3)
@@ -123,7 +124,8 @@ class TooManyKeys(ComparisonTest):
         self.assertLess(int(re.search(rb"used_memory:(\d+)", memory)[1]), 190 << 20)
 
     def test_the_script_cannot_continue_on_another_shard(self):
-        self.assertError(self.c("EVAL", self.SCRIPT, 1, "{a}", "b"), "ERR The script has read too much data or used too many keys")
+        script = self.SCRIPT.replace("INCR", "PFADD")  # cannot run on a copy
+        self.assertError(self.c("EVAL", script, 1, "{a}", "b"), "ERR The script has read too much data or used too many keys")
         self.assertIsNone(self.c("GET", "b"))
 
     @pytest.mark.slow

@@ -25,6 +25,7 @@ ENTER_AND_CALL = "redis.call('KW.ENTER') return redis.call(unpack(ARGV))"
 # Takes several seconds on the second key's shard, while that key has its initial value.
 SLOW_TRANSFER = """redis.call('DECRBY', KEYS[1], 30)
 local target = KEYS[2] or ARGV[1]
+redis.call('BITFIELD', target) -- cannot run on a copy
 if redis.call('INCRBY', target, 30) == 130 then for i = 1, 2e9 do end end
 return 'done'"""
 SLOW_READ = "redis.call('GET', KEYS[1]) redis.call('GET', KEYS[2]) for i = 1, 2e9 do end"
@@ -148,6 +149,7 @@ class WithReplicas(ParkedTest):
             [("MGET", self.a, self.b)],
             [("EVAL", "return redis.call('GET', KEYS[1])", 1, self.b)],
             [("EVAL", "return redis.call('INCR', ARGV[1])", 1, others[0], self.b)],
+            [("EVAL", "redis.call('INCR', KEYS[1]) redis.call('BITFIELD', ARGV[1])", 1, *others)],  # needs only the token
             multi(("INCR", self.b), ("INCR", self.b)),
             multi(("INCR", free[0]), ("INCR", self.b)),
             [("FLUSHALL",)],
@@ -156,7 +158,7 @@ class WithReplicas(ParkedTest):
         ):
             self.assertFailsWith(self.c.pipeline(commands)[-1], "PARKED")
         self.assertIn("Parked cross-slot transaction " + name, self.proxy.log())
-        self.assertIn("\nkeyway_cross_slot_parked_slots 2\n", web.get(self.metrics_port, "/metrics").text)
+        self.assertIn("\nkeyway_cross_slot_parked_slots 3\n", web.get(self.metrics_port, "/metrics").text)  # one has the token
         wait_until(lambda: "parked transaction" in self.cli("status").stdout, what="the status to report it")
         self.assertExit(self.cli("doctor"), DEGRADED, "parked transaction", "keyway-cli transactions list")
 
@@ -360,7 +362,7 @@ class WithRestarts(ParkedTest):
         self.proxy.proc.send_signal(signal.SIGSTOP)
         self.addCleanup(self.proxy.proc.send_signal, signal.SIGCONT)
         self.node.start()
-        wait_until(lambda: self.node("SET", self.b, 200), what="the node to accept writes")
+        wait_until(lambda: self.node("EVAL", ENTER_AND_CALL, 0, "SET", self.b, 200), what="the node to accept writes")
         self.node("CLIENT", "PAUSE", 600000, "WRITE")
         self.addCleanup(self.node, "CLIENT", "UNPAUSE")
         self.proxy.proc.send_signal(signal.SIGCONT)
@@ -391,7 +393,7 @@ class WithoutPersistence(ParkedTest):
 
     def test_count_survives_the_loss_of_the_node_s_data(self):
         node = self.cluster.nodes[PARTICIPANT]
-        reply = self.send([("EVAL", "redis.call('INCR', KEYS[1]) redis.call('INCR', ARGV[1]) for i = 1, 2e9 do end", 1, self.a, self.b)])
+        reply = self.send([("EVAL", "redis.call('INCR', KEYS[1]) redis.call('BITFIELD', ARGV[1]) for i = 1, 2e9 do end", 1, self.a, self.b)])
         for _ in range(2):
             self.kill_in_step(node)
             self.restart(node)

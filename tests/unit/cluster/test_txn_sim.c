@@ -9,6 +9,8 @@
  *
  * A transaction on one shard runs again if a node reports that it has lost the step's mark, unless its client has left.
  *
+ * A script with an undeclared key is undone until it finishes on copies or holds the token. None may wait forever.
+ *
  * In some worlds, batches are merged, and are canceled at any moment. Their members then merge again, or run alone. In
  * others, scripts run on copies of their keys, alone or merged. A node skips merged scripts after one that hops or
  * seems slow.
@@ -78,9 +80,9 @@ static const char stream[] = "p:{c}stream"; /* model.lua has the same name */
 /* model.lua describes what a transaction writes. The second key is either declared or an argument. */
 #define WRITE_SCRIPT                                                                                                   \
     "redis.call('APPEND', KEYS[1], ARGV[1]) "                                                                          \
-    "local reply = redis.pcall('APPEND', KEYS[2] or ARGV[2], ARGV[1]) "                                                \
+    "redis.pcall('APPEND', KEYS[2] or ARGV[2], ARGV[1]) "                                                              \
     "if ARGV[1] % 3 == 0 then math.random() end " /* is journaled too */                                               \
-    "return redis.call('APPEND', KEYS[1], (type(reply) == 'table' and '-' or '') .. ARGV[1])"
+    "return redis.call('APPEND', KEYS[1], ARGV[1])"
 /* ECHO is journaled, so it keeps the ID that the first hop has seen, as a write on the home shard would. */
 #define STREAM_SCRIPT                                                                                                  \
     "local id = redis.call('ECHO', redis.call('XADD', KEYS[3], 'MAXLEN', '~', '99', '*', 'n', ARGV[1])) "              \
@@ -90,10 +92,10 @@ static const char stream[] = "p:{c}stream"; /* model.lua has the same name */
 #define HOME_READ_SCRIPT "return redis.call('GET', KEYS[1]) or ''"
 #define READ_SCRIPT      "return {redis.call('GET', KEYS[1]) or '', redis.call('GET', KEYS[2]) or ''}"
 
-/* Adds a loop on other keys in the same slots, unless a deadlock denies it the second key. See check_loops(). */
+/* Adds a loop on other keys in the same slots. See check_loops(). */
 #define WITH_LOOP(loop)                                                                                                \
     "local reply, first, second = (function() " WRITE_SCRIPT " end)(), KEYS[1], KEYS[2] or ARGV[2] "                   \
-    "if type(redis.pcall('GET', second)) ~= 'table' then " loop " end return reply"
+    "redis.call('GET', second) " loop " return reply"
 #define MEMBER_LOOP                                                                                                    \
     "local runs = {} "                                                                                                 \
     "for i, member in ipairs(redis.call('LRANGE', first, 0, -1)) do for _, key in ipairs({first, second}) do "         \
@@ -216,9 +218,10 @@ static struct world {
 } world;
 
 static struct {
-    unsigned steps, recoveries, deadlocks, retries, automatic_retries, aborts;
+    unsigned steps, recoveries, retries, automatic_retries, aborts;
     unsigned early_replies, cancellations, orphaned_members, awaited, owed; /* of merged batches */
     unsigned finished_on_copies, left_copies, merged_scripts, skipped_scripts;
+    unsigned undone_steps, finished_after_undo, needed_token;
     unsigned restored_keys;
     unsigned lost_by_mark, survived_by_mark;
     unsigned verified_batches, verified_scripts; /* that got their replies after the step `verify` */
@@ -417,7 +420,18 @@ static bool server_has_locks(int slot) {
     return false;
 }
 
+static struct kw_key_info server_inspect(struct kw_text key) {
+    struct kw_arena arena = {0};
+    struct kw_text_list fields = kw_reply_elements(&arena, server_call(&arena, KW_LIST(KW_TEXT("INSPECT"), key), 0));
+    assert_int_equal(fields.count, 3);
+    struct kw_key_info info = {(enum kw_key_type)kw_reply_head(fields.items[0]).integer, world.loops == LIMITERS,
+                               kw_reply_head(fields.items[1]).integer, kw_reply_head(fields.items[2]).integer};
+    kw_arena_deinit(&arena);
+    return info;
+}
+
 /* clang-format off */
+static bool server_sends_notifications(void) { return true; }
 static bool server_evict(struct kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("EVICT"), key)) == 0; }
 static long long server_get_expiry(struct kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PEXPIRETIME"), key)); }
 static struct kw_text server_update_name(struct kw_arena *arena, struct kw_text key) {
@@ -483,6 +497,8 @@ static void connect_server(unsigned shard) {
                                      .get_expiry = server_get_expiry,
                                      .set_expiry = server_set_expiry,
                                      .may_have_field_ttls = server_may_have_field_ttls,
+                                     .inspect = server_inspect,
+                                     .sends_notifications = server_sends_notifications,
                                      .is_awaited = server_is_awaited,
                                      .unblock = server_unblock,
                                      .check_memory = server_check_memory,
@@ -642,7 +658,7 @@ static void add_script(struct kw_txn_program *program, const struct client *clie
     char sha1[KW_SHA1_HEX + 1];
     kw_digest_sha1_hex(source.data, source.len, sha1);
     kw_txn_program_add_script(program, kw_arg_of(sha1), &source, client->workload == READ, args, KW_ARRAY_LEN(args));
-    program->has_undeclared = world.loops == LIMITERS && !declares;
+    program->is_open = program->has_undeclared = !declares;
     /* A recovery never has the embedded script, so one transaction can use both runtimes. */
     if (random_below(2)) program->runtime = runtime_of(source.data);
 }
@@ -681,7 +697,7 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
     if (world.loops == SORTED_LOOPS) options.prefetch_delay_hops = random_below(48);
     options.expects_conflicts = world.loops && world.run_count % 3 == 0;
     if (sabotage != HISTORY_DROPPED) options.history = client->history;
-    options.token_levels = random_below(3); /* a script can leave the prefix of its token, and deadlock */
+    options.may_copy = !program.is_multi && random_below(4) > 0;
     options.expects_home = client->workload == HOME_READ || random_below(3) == 0;
     program.home_key = program.needs_hops && program.key_count == 2 && random_below(4) == 0;
     options.copies_keys = world.copies_keys && !program.is_multi;
@@ -806,7 +822,7 @@ static void record_state(const struct run *run, const struct kw_str *reply) {
     const unsigned long long values[] = {
         kw_txn_wake_us(txn),      kw_txn_is_locking(txn), kw_txn_will_lock(txn), kw_txn_has_sent_releases(txn),
         kw_txn_script_state(txn), summary->attempts,      summary->conflicts,    summary->refusals,
-        summary->distributed,     summary->used_remote,   summary->levels,       summary->read_at_home,
+        summary->distributed,     summary->used_remote,   summary->held_token,   summary->read_at_home,
         summary->better_home,     summary->ran,           summary->may_restart,  summary->stale_topology,
         summary->fault != NULL,   summary->overtaken_us,  summary->blocked_us,   summary->late_us};
     kw_str_append(&history, values, sizeof(values));
@@ -896,6 +912,8 @@ static void drive(struct run *run) {
     if (run->crashed ? run->outstanding == 0 : kw_txn_is_finished(run->txn)) {
         const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
         totals.recoveries += summary->recovered;
+        totals.needed_token += summary->needed_token;
+        totals.finished_after_undo += summary->ran && summary->used_remote && !summary->held_token;
         if (run->has_verified && summary->ran)
             ++*(kw_txn_get_program(run->txn)->needs_hops ? &totals.verified_scripts : &totals.verified_batches);
         *(summary->left_home ? &totals.left_copies : &totals.finished_on_copies) += summary->tried_copies;
@@ -1119,7 +1137,8 @@ static void execute(struct message *message) {
         waits = call && call->replicate && sabotage != NO_WAIT && is_sealed;
         totals.steps++;
         totals.overdue_scripts += message->reply.len && strstr(message->reply.data, "-TIMEOUT The script");
-        totals.deadlocks += strstr(message->args.data, "deadlocked") != NULL;
+        totals.undone_steps +=
+            strstr(message->args.data, "undoes") && message->reply.len && strstr(message->reply.data, "RESTART");
         if (tracing) {
             printf("%9.3f run%u shard %u", (double)world.now_us / MS, call ? message->run->number : 0, message->shard);
             trace(":", &message->args);
@@ -1260,7 +1279,7 @@ static void create_world(unsigned seed) {
         *client = (struct client){(enum workload)random_below(WORKLOAD_COUNT), keys[first], keys[second],
                                   .start_us = after(random_below(2) ? 5 * MS : 1500 * MS)};
     }
-    /* Some worlds start with scripts that are likely to deadlock. */
+    /* Some worlds start with scripts that would deadlock without the token. */
     for (size_t i = 0; i < 3 && seed % 4 == 0; i++) {
         world.clients[i] =
             (struct client){UNDECLARED, keys[2 + i % 3], keys[2 + (i + 1) % 3], .start_us = after(2 * MS)};
@@ -1364,8 +1383,10 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
         if (violation) fail_msg("Seed %u: %s", seed, violation);
     }
     lua_close(lua);
-    print_message("%u steps, %u recoveries, %u deadlocks, %u retries, %u aborts\n", totals.steps, totals.recoveries,
-                  totals.deadlocks, totals.retries, totals.aborts);
+    print_message("%u steps, %u recoveries, %u retries, %u aborts\n", totals.steps, totals.recoveries, totals.retries,
+                  totals.aborts);
+    print_message("%u steps were undone. Afterward, %u scripts finished on copies, and %u needed the token\n",
+                  totals.undone_steps, totals.finished_after_undo, totals.needed_token);
     print_message("Members: %u early replies, %u canceled, %u orphaned. Scripts with copies: %u finished, %u hopped\n",
                   totals.early_replies, totals.cancellations, totals.orphaned_members, totals.finished_on_copies,
                   totals.left_copies);
@@ -1384,7 +1405,8 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     assert_true(totals.lost_by_mark > 0 && totals.survived_by_mark > 0);
     assert_true(totals.restored_keys > 0);
     assert_true(totals.merged_scripts > 0 && totals.skipped_scripts > 0);
-    assert_true(totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0);
+    assert_true(totals.recoveries > 0 && totals.retries > 0 && totals.aborts > 0);
+    assert_true(totals.undone_steps > 0 && totals.finished_after_undo > 0 && totals.needed_token > 0);
     assert_true(totals.early_replies > 0 && totals.cancellations > 0 && totals.orphaned_members > 0);
     assert_true(totals.awaited > 0 && totals.owed > 0);
     assert_true(totals.automatic_retries > 0);
@@ -1400,7 +1422,10 @@ static void test_every_rule_is_needed(void **state) {
         {"a batch respects locks", "if step == 'begin' and is_lock then return false end", NONE},
         {"a first hop respects locks", "if step == 'first' and is_lock then return false end", NONE},
         {"locks on undeclared keys are respected",
-         "if step == 'hop' and is_foreign and argument ~= request[9] then return false end", NONE},
+         "if request[3]:find('has_undeclared') and is_foreign and argument ~= request[9] and argument ~= request[10] "
+         "then "
+         "return false end",
+         NONE},
         {"a hop returns its stored result", "if step == 'hop' and name == 'HGET' and not is_lock then return false end",
          NONE},
         {"a hop needs its lock", "if step == 'hop' and is_lock and not value then return id end", NONE},
@@ -1409,6 +1434,13 @@ static void test_every_rule_is_needed(void **state) {
         {"a tombstone stops a hop that locks its own key", "if step == 'acquire' and name == 'SET' then return 0 end",
          NONE},
         {"an attempt without locks stops before it writes", "request[3] = request[3]:gsub('tries_home ', '')", NONE},
+        {"only the token's holder continues after its first hop", "request[3] = request[3]:gsub('undoes ', '')", NONE},
+        {"the token excludes other scripts", "if step == 'lock' and name == 'HGETALL' then return {} end", NONE},
+        {"an undo restores a value", "if request[3]:find('undoes') and name == 'SET' then return 0 end", NONE},
+        {"an undo deletes a new key",
+         "if request[3]:find('undoes') and name == 'UNLINK' and not key:find('^keyway') then return 0 end", NONE},
+        {"an undo restores the expiry time",
+         "if request[3]:find('undoes') and name == 'PEXPIREAT' and not key:find('^keyway') then return 1 end", NONE},
         {"a hop replays the journal",
          "if name == 'START' and request[#request - 1] == '1' and step == 'hop' then request[#request] = '' end", NONE},
         {"a batch is applied only under its locks",

@@ -197,7 +197,8 @@ static void test_lets_a_script_leave_its_slot(void **state KW_UNUSED) {
     assert_false(PLAN(UNDECLARED, "a", .ns = kw_namespace_get(3)).may_leave_slot);
     assert_true(PLAN("redis.call('spublish', 'a', 1)", "a", .ns = kw_namespace_get(3)).may_leave_slot);
     assert_true(PLAN(FUNCTION(UNDECLARED), "a", .is_function = true).may_leave_slot);
-    assert_false(PLAN(FUNCTION(UNDECLARED), "{a}", .is_function = true).may_leave_slot);
+    assert_true(PLAN(FUNCTION(UNDECLARED), "{a}", .is_function = true).may_leave_slot);
+    assert_true(PLAN("redis.call('move', KEYS[1], 1)", "a", .ns = kw_namespace_get(3)).may_leave_slot);
     assert_true(PLAN(FUNCTION(NODE_WIDE), "{a}", .is_function = true).may_leave_slot);
     assert_true(PLAN(NULL, "{a}", .may_exist = true).may_leave_slot);
     assert_false(PLAN(NULL, "a", .has_module = true).may_leave_slot);

@@ -20,7 +20,7 @@ local run_count -- of the steps that have run
 local survivors -- has the number of each run that has appended to a key, unless a failover has undone it
 local marks, next_mark -- the marks of the steps that have run and were not undone, and that of the next step
 local step_violation -- the first one that a step has caused
-local packed -- the values that cmsgpack.pack() has returned a handle for
+local packed -- the values that cmsgpack.pack() or DUMP has returned a handle for
 local scripts, runners = {}, {}
 local shard, undo -- of the running step
 local fatal, has_died -- the write that kills its node, and whether the running step has made it
@@ -77,6 +77,7 @@ local function delete(key)
   if data[key] then
     write(key, nil)
     change(expiries, key, nil)
+    change(field_expiries, key, nil)
   end
   return 0
 end
@@ -155,6 +156,7 @@ end
 function keyed.SET(key, value, condition)
   if not (condition == 'NX' and data[key] or condition == 'XX' and not data[key]) then
     write(key, value)
+    change(expiries, key, nil)
   end
   return false
 end
@@ -171,7 +173,7 @@ function keyed.MEMORY(_, key)
 end
 
 function keyed.OBJECT(_, key)
-  return key == STREAM and 'stream' or 'embstr'
+  return key == STREAM and 'stream' or field_expiries[key] and 'listpackex' or 'embstr'
 end
 
 -- IDs are plain numbers.
@@ -196,11 +198,15 @@ end
 
 -- Some values count as too large to copy. A script then continues in hops, possibly after it has deferred a write.
 function keyed.DUMP(key)
+  if type(data[key]) == 'table' then
+    packed[#packed + 1] = copy(data[key])
+    return 'table:' .. #packed
+  end
   return data[key] and 'dump:' .. (#data[key] % 8 == 2 and string.rep(' ', 10000) or data[key]) or false
 end
 
 function keyed.RESTORE(key, ttl, payload, _, is_absolute)
-  write(key, string.match(payload, '^dump:(.*)'))
+  write(key, string.match(payload, '^dump:(.*)') or copy(packed[tonumber(string.match(payload, '%d+'))]))
   if ttl ~= '0' then
     keyed.PEXPIREAT(key, is_absolute and ttl or now_ms() + ttl)
   end
@@ -299,10 +305,33 @@ function keyed.SREM(key, member)
   return read_field(key, member) and write_field(key, member, nil) or 0
 end
 
--- A list only counts its elements.
+-- A list is a hash with its length, the element at each position, and the count of each element.
 function keyed.RPUSH(key, element)
   keyed.HINCRBY(key, element, 1)
-  return keyed.HINCRBY(key, 'length', 1)
+  local length = keyed.HINCRBY(key, 'length', 1)
+  write_field(key, '#' .. length, element)
+  return length
+end
+
+-- Removes elements only from the end.
+function keyed.LTRIM(key, _, last)
+  for position = tonumber(read_field(key, 'length')), last + 2, -1 do
+    keyed.HINCRBY(key, read_field(key, '#' .. position), -1)
+    keyed.HINCRBY(key, 'length', -1)
+  end
+  return false
+end
+
+-- Returns the fields of struct kw_key_info. Only the length of a string or a list is right.
+function keyed.INSPECT(key)
+  local NONE, STRING, LIST, HASH, SET = 0, 1, 2, 3, 4
+  local value, kind, length = data[key], NONE, 0
+  if type(value) == 'string' then
+    kind, length = STRING, #value
+  elseif value then
+    kind, length = string.find(key, ':pushed$') and LIST or string.find(key, ':marks$') and SET or HASH, tonumber(value.length) or 1
+  end
+  return { kind, length, keyed.PEXPIRETIME(key) }
 end
 
 function keyless.NOW()
@@ -589,9 +618,9 @@ end
 
 -- The checker -----------------------------------------------------------------------------------------------------
 --
--- Transaction N appends "N " to its first key, then to its second key, and then to the first one again. If its second
--- call fails because of a deadlock, it appends "-N " instead. So each value is the history of its key. If the
--- key has expired, its history starts with the value that it had then. The same goes for evictions.
+-- Transaction N appends "N " to its first key, then to its second key, and then to the first one again. So each value
+-- is the history of its key. If the key has expired, its history starts with the value that it had then. The same
+-- goes for evictions.
 
 local histories
 
@@ -609,13 +638,13 @@ local function history_of(value)
 end
 
 local function count(value, number)
-  return select(2, string.gsub(' ' .. string.gsub(value or '', ' ', '  '), ' ' .. (number < 0 and '%' or '') .. number .. ' ', ''))
+  return select(2, string.gsub(' ' .. string.gsub(value or '', ' ', '  '), ' ' .. number .. ' ', ''))
 end
 
 -- Returns whether `values` has all of the transaction's writes, none of them, or, as nil, something else.
 local function has_run(values, number, txn)
-  local counts = count(values[txn.first], number) .. count(values[txn.second], number) .. count(values[txn.first], -number)
-  return ({ ['210'] = true, ['101'] = true, ['000'] = false })[counts]
+  local counts = count(values[txn.first], number) .. count(values[txn.second], number)
+  return ({ ['21'] = true, ['00'] = false })[counts]
 end
 
 local function has_cycle(successors, number, state)
@@ -648,7 +677,7 @@ local function is_serializable()
   for _, value in pairs(histories) do
     local history = history_of(value)
     for i = 2, #history do
-      local before, after = math.abs(history[i - 1]), math.abs(history[i])
+      local before, after = history[i - 1], history[i]
       successors[before][after] = before ~= after or nil
     end
   end
@@ -673,7 +702,7 @@ local function check_read(read)
     end
   end
   for number, txn in ipairs(txns) do
-    if txn.writes and values[txn.first] and count(values[txn.first], number) + count(values[txn.first], -number) == 1 then
+    if txn.writes and values[txn.first] and count(values[txn.first], number) == 1 then
       return 'a read saw only the first write of transaction ' .. number
     end
     if txn.writes and values[txn.first] and values[txn.second] and has_run(values, number, txn) == nil then
@@ -714,9 +743,9 @@ local function check_write(number, txn)
   end
   if ran == nil then
     return 'transaction ' .. number .. ' ran in part or more than once'
-  elseif count(expired[txn.first], number) + count(expired[txn.first], -number) == 1 then
+  elseif count(expired[txn.first], number) == 1 then
     return 'a key expired in the middle of transaction ' .. number
-  elseif ran and not (has_had(txn.first, length, number .. ' %-?' .. number .. ' ') and has_had(txn.second, second_length, number .. ' ')) then
+  elseif ran and not (has_had(txn.first, length, number .. ' ' .. number .. ' ') and has_had(txn.second, second_length, number .. ' ')) then
     return 'transaction ' .. number .. ' got the wrong reply ' .. txn.reply
   elseif ran and code and code ~= 'INDOUBT' then
     return 'transaction ' .. number .. ' ran despite the reply ' .. txn.reply
