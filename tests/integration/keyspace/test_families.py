@@ -256,7 +256,8 @@ class Live(harness.ProxyTest):
         return [pairs(family)["name"] for family in (at or self.c).ok("KEYWAY", "FAMILY", "LIST")]
 
     def stored(self):
-        return sorted(k for i in range(self.cluster.primaries) for k in self.cluster.primary_of(i)("KEYS", "*"))
+        """Leaves out the markers of batches, which are deleted shortly after the reply."""
+        return sorted(k for i in range(self.cluster.primaries) for k in self.cluster.primary_of(i)("KEYS", "*") if b"}part:" not in k)
 
     @pytest.mark.tsan
     @pytest.mark.core

@@ -77,6 +77,7 @@ class CrossSlotFeatures(harness.ReferenceTest):
         self.c.ok("MSET", a, 1, b, 1)
         assert_both_invalidated()  # otherwise the next client could get these
         tracker = self.tracking_client("BCAST")
+        tracker.ok("KEYWAY", "CONSISTENCY", "per-slot")  # only then do the other shards run their parts first
         slow("CLIENT", "PAUSE", 600000, "WRITE")
         tracker.cmd("UNLINK", a, b, self.cluster.key(2))
         harness.wait_until(lambda: self.c("GET", a) is None and self.c("GET", b) is None)
@@ -91,8 +92,21 @@ class CrossSlotFeatures(harness.ReferenceTest):
         self.assertEqual(tracker.read_n(2), [b"x", [b"invalidate", [b]]])
 
     def test_invalidations_do_not_wait_for_a_stalled_write(self):
-        tracker, node = self.tracking_client("BCAST"), self.cluster.primary_of(1)
+        tracker, node, other = self.tracking_client("BCAST"), self.cluster.primary_of(1), self.cluster.key(2)
         self.addCleanup(node, "CLIENT", "UNPAUSE")
+        node("CLIENT", "PAUSE", 600000, "WRITE")
+        tracker.cmd("MSET", self.a, 1, self.b, 1)
+        harness.wait_until(lambda: node.info("clients")["blocked_clients"] != "0", what="the write to stall")
+        self.c.ok("SET", other, 1)
+        self.assertEqual(tracker.read(), [b"invalidate", [other.encode()]])
+        node("CLIENT", "UNPAUSE")
+        self.assertEqual(tracker.read(), b"OK")
+
+        tracker = self.tracking_client("BCAST")
+        tracker.ok("KEYWAY", "CONSISTENCY", "per-slot")
+        self.c.ok("SET", other, 2)
+        while tracker.read() != [b"invalidate", [other.encode()]]:
+            pass  # the reports of the first MSET can be late
         node("CLIENT", "PAUSE", 600000, "WRITE")
         self.assertEqual(tracker("MSET", self.a, 1, self.b, 1), [b"invalidate", [self.a.encode()]])
         node("CLIENT", "UNPAUSE")
