@@ -30,8 +30,8 @@ static void handle_mismatch(struct kw_hop *h, const struct kw_journal_call *call
         return;
     }
     if (is_renamed) kw_hop_refuse(h, "PAUSED");
-    kw_journal_fail(h, TEXT("-ERR The script made different calls when it was resumed on another shard. A "
-                            "cross-slot script must be deterministic.\r\n"));
+    kw_journal_fail(h, TEXT("-ERR The script made different calls when it was resumed on another shard. Its "
+                            "earlier writes remain. A cross-slot script must be deterministic.\r\n"));
 }
 
 static struct kw_text replay(struct kw_hop *h, const struct kw_journal_call *call,
