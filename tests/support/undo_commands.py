@@ -37,7 +37,8 @@ sdiffstore {any} {e} {e} | sinterstore {any} {e} {e} | sunionstore {any} {e} {e}
 
 zadd {z} {score} {m} {n} {m} | zadd {z} gt ch {n} {m} | zadd {z} xx incr {score} {m} | zadd {z} -inf {m} | zincrby {z} {score} {m}
 zrem {z} {m} {m} | zpopmax {z} | zpopmax {z} {n} | zpopmin {z} | zpopmin {z} {count} | zmpop 2 {z} {z} min | zmpop 1 {z} max count {count}
-zremrangebyscore {z} {n} {n} | zremrangebyscore {z} (0 +inf | zremrangebyrank {z} {n} {n} | zremrangebylex {z} - + | zremrangebylex {z} x y
+zremrangebyscore {z} {n} {n} | zremrangebyscore {z} (0 +inf | zremrangebyscore {z} -inf (2.5 | zremrangebyscore {z} x 1
+zremrangebyrank {z} {n} {n} | zremrangebylex {z} - + | zremrangebylex {z} x y
 zdiffstore {any} 2 {z} {z} | zinterstore {any} 2 {z} {e} | zunionstore {any} 2 {z} {z} | zrangestore {any} {z} {n} {n}
 
 geoadd {g} {count} {count} {m} {count} 1 {m} | geoadd {g} xx ch {count} 2 {m} | georadius {g} 1 1 300 km store {any}

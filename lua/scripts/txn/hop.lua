@@ -21,7 +21,6 @@
 local EMBEDDED = {}
 
 local try, type, match = redis.pcall, type, string.match
-local uses_resp3 -- by the choice of the script that has run last
 
 -- The message handler for a script. Adds the line of the innermost Lua function to the error.
 local function locate_error(failure)
@@ -36,6 +35,31 @@ local function locate_error(failure)
   failure.line = match(location, ':(%d+): $')
   return failure
 end
+
+local reply
+
+-- The server creates the functions below on every call, which takes as long as a short script. Most forwarded scripts need
+-- none of them, because a forwarded script runs only once and is never stored.
+if KEYS[1] and EMBEDDED.guards == 0 and #ARGV < 1000 then
+  reply = try(ARGV[2], ARGV[1])
+  if reply[1] then
+    local succeeded, result = xpcall(function()
+      local last_key = 5 + ARGV[5]
+      local keys, args = { unpack(ARGV, 6, last_key) }, { unpack(ARGV, last_key + 1) }
+      return EMBEDDED.main(redis, redis, keys, args, nil, nil, math, tostring)
+    end, locate_error)
+    reply = try(ARGV[2], reply[2])
+    if reply.err then
+      return reply
+    elseif succeeded or not result then
+      return result
+    end
+    local script, message = EMBEDDED
+    --#include errors
+  end
+end
+
+local uses_resp3 -- by the choice of the script that has run last
 
 -- Runs a script from its beginning, and returns its result. That is meaningless if the script was suspended.
 local function run_script(script, keys, args)
@@ -75,7 +99,7 @@ if ARGV[3] and not KEYS[1] then
   end
 end
 local results = { false }
-local reply = try(ARGV[2], ARGV[1])
+reply = reply or try(ARGV[2], ARGV[1])
 while reply[1] do
   local action, secret = reply[1], reply[2]
   if action == 'store' then

@@ -290,6 +290,7 @@ static bool open_forwarded(struct kw_hop *h) {
     const char *obstacle = s->flags.can_lock ? s->server->obstacle(false) : NULL;
     h->can_lock = s->flags.can_lock && !obstacle;
     if (!kw_step_check_request(s, kw_step_is_in_script(s) && is_single_script(h))) return false;
+    s->is_serving = true; /* the node has just accepted the declared key of hop.lua */
     if (kw_step_obstacle_is(obstacle, "PAUSED") || !kw_step_is_local(s, s->home_slot)) {
         s->server->count_rejection(s->home_slot);
         s->error = TEXT("-TRYAGAIN Multiple keys request during rehashing of slot\r\n");

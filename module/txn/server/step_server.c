@@ -374,6 +374,17 @@ static bool get_score(struct kw_text key, struct kw_text member, double *score) 
     return exists;
 }
 
+static void visit_scores(struct kw_text key, double min, double max, kw_score_visit_fn *visit, void *data) {
+    struct open_key opened = open_named(key);
+    bool continues = rm.ZsetFirstInScoreRange(opened.key, min, max, 0, 0) == RM_OK;
+    double score;
+    for (rm_string *member; continues && (member = rm.ZsetRangeCurrentElement(opened.key, &score));) {
+        continues = visit(data, kw_text_of(member), score) && rm.ZsetRangeNext(opened.key);
+        rm.FreeString(current.context, member);
+    }
+    close_named(opened);
+}
+
 static bool sends_notifications(void) {
     return rm.GetNotifyKeyspaceEvents() != 0;
 }
@@ -482,6 +493,7 @@ static struct kw_step_server server = {
     .may_have_field_ttls = may_have_field_ttls,
     .inspect = inspect,
     .get_score = get_score,
+    .visit_scores = visit_scores,
     .sends_notifications = sends_notifications,
     .notify = notify,
     .is_awaited = is_awaited,

@@ -41,6 +41,8 @@ struct kw_key_info {
     long long expiry_ms; /* as from get_expiry() */
 };
 
+typedef bool kw_score_visit_fn(void *data, struct kw_text member, double score);
+
 /* What a process remembers between steps. The server sets the first four fields. */
 struct kw_step_node {
     long long process;          /* a positive number that no other process of the shard has had */
@@ -104,9 +106,11 @@ struct kw_step_server {
     /* A Unix time in milliseconds, or one of the constants above. Clients do not see a change as a write. */
     long long (*get_expiry)(struct kw_text key);
     bool (*set_expiry)(struct kw_text key, long long at_ms);
-    /* These two read a client's key, which can be missing, at a fraction of the cost of a command. */
+    /* These three read a client's key, which can be missing, at a fraction of the cost of a command. */
     struct kw_key_info (*inspect)(struct kw_text key);
     bool (*get_score)(struct kw_text key, struct kw_text member, double *score); /* false if there is no such member */
+    /* Calls `visit` for the members of a sorted set from score `min` to `max`, until it returns false. */
+    void (*visit_scores)(struct kw_text key, double min, double max, kw_score_visit_fn *visit, void *data);
     /* Returns false if no hash field on this node has a TTL. */
     bool (*may_have_field_ttls)(void);
     /* Returns false if keyspace notifications are turned off. */

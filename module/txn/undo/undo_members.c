@@ -4,7 +4,9 @@
  */
 #include "module/txn/undo/undo_members.h"
 
+#include <math.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "module/txn/step/command.h"
@@ -93,11 +95,16 @@ static void restore_score(struct kw_undo *undo, struct kw_text_list args) {
     kw_undo_log_write(undo, LIST(TEXT("ZADD"), args.items[0], {text, length}, args.items[2]));
 }
 
+static void add_score(struct kw_undo_call *call, struct kw_text member, double score) {
+    struct kw_text bytes = {(const char *)&score, sizeof(score)};
+    kw_undo_log_add_function(call->undo, restore_score, LIST(call->key->name, bytes, member));
+}
+
 static void save_score(struct kw_undo_call *call, struct kw_text member) {
     struct kw_text key = call->key->name;
     double score;
     if (call->undo->step->server->get_score(key, member, &score))
-        kw_undo_log_add_function(call->undo, restore_score, LIST(key, {(const char *)&score, sizeof(score)}, member));
+        add_score(call, member, score);
     else
         kw_undo_log_add(call->undo, LIST(TEXT("ZREM"), key, member));
 }
@@ -138,9 +145,39 @@ static bool save_bounded_range(struct kw_undo_call *call, struct kw_text command
     return save_range(call, LIST(command, args[1], args[2], args[3], TEXT("LIMIT"), TEXT("0"), limit));
 }
 
-/* ZREMRANGEBYSCORE key min max */
+/* Parses a bound of a range of scores, and ignores whether it is exclusive. */
+static bool parse_bound(struct kw_undo_call *call, struct kw_text text, double *bound) {
+    long long integer;
+    (void)kw_text_skip(&text, "(");
+    if (kw_text_to_integer(text, &integer)) {
+        *bound = (double)integer;
+        return true;
+    }
+    char *end;
+    text = kw_arena_copy(&call->undo->step->scratch, text);
+    *bound = strtod(text.data, &end);
+    return text.len > 0 && end == text.data + text.len && !isnan(*bound);
+}
+
+struct score_range {
+    struct kw_undo_call *call;
+    size_t count;
+};
+
+static bool save_visited(void *data, struct kw_text member, double score) {
+    struct score_range *range = data;
+    add_score(range->call, member, score);
+    return ++range->count <= KW_UNDO_MAX_RANGE;
+}
+
+/* ZREMRANGEBYSCORE key min max. Rate limiters call it every time, so it avoids the cost of a command. */
 bool kw_undo_members_save_score_range(struct kw_undo_call *call) {
-    return save_bounded_range(call, TEXT("ZRANGEBYSCORE"));
+    double min, max;
+    if (!parse_bound(call, call->argv.items[2], &min) || !parse_bound(call, call->argv.items[3], &max))
+        return save_bounded_range(call, TEXT("ZRANGEBYSCORE"));
+    struct score_range range = {.call = call};
+    call->undo->step->server->visit_scores(call->key->name, min, max, save_visited, &range);
+    return range.count <= KW_UNDO_MAX_RANGE || save_bounded_range(call, TEXT("ZRANGEBYSCORE"));
 }
 
 static struct kw_text score_at(struct kw_undo_call *call, struct kw_text rank) {

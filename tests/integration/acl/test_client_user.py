@@ -39,7 +39,7 @@ class ClientUser(harness.ProxyTest):
 
     def assertDenied(self, reply):
         self.assertIsInstance(reply, harness.ReplyError)
-        self.assertRegex(reply.text, "NOPERM|ACL failure|can't run this command")
+        self.assertRegex(reply.text, "NOPERM|ACL failure|can't run this command|not supported through Keyway. It has changed nothing")
 
     def user_flags(self):
         user = self.node("ACL", "GETUSER", USER)

@@ -142,7 +142,9 @@ class Tokens(FencedTest):
         older = node("GET", record), node("PEXPIRETIME", record)
         self.release("first")
         current = self.acquire("second")
-        self.assertIn(b"Unknown", self.c.ok(*current, "EVAL", forge, 1, "{k}", record.removeprefix(b"keyway:"), *older))
+        args = (1, "{k}", record.removeprefix(b"keyway:"), *older)
+        self.assertIn("reserved for Keyway", self.c(*current, "EVAL", forge, *args).text)
+        self.assertIn(b"Unknown", self.c.ok(*current, "EVAL", forge.replace("_G.redis.call", "-- "), *args))
         self.assertError(self.c(*stale, "INCR", "k"), "STALETOKEN")
         self.assertEqual(self.c(*current, "INCR", "k"), 1)
 

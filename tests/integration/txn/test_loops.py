@@ -89,7 +89,8 @@ class Loops(ComparisonTest):
     def test_an_evident_loop_is_prefetched_at_once(self):
         ids = list(range(100))
         # Each score equals its member, so that list looks twice as long, and takes a second round of prefetching.
-        for name, max_hops in (("forward", 7), ("backward", 7), ("scores", 9), ("arguments", 9)):
+        # A new script is undone up to four times before it takes the token.
+        for name, max_hops in (("forward", 9), ("backward", 9), ("scores", 13), ("arguments", 13)):
             with self.subTest(source=name):
                 script = loop(SOURCES[name], BATCHED[1])
                 self.fill(ids)
