@@ -5,6 +5,7 @@
  *   KW.MARK number opening   opens a batch with durable writes, and names the keys that it may write
  *   KW.ENDMARK seal          ends a batch, and names the keys that it has read; returns a receipt
  *   KW.APPLIED worker        blocks on a replica until that worker's next seal arrives; returns a report
+ *   KW.DELIVERED worker      does the same on a primary that has listed itself as a member: see module/marks/delivery.h
  *
  * KW.ENDMARK returns OK instead of a receipt if no batch is open, it is not forced, and no read is dirty. The first
  * KW.APPLIED of a connection returns at once.

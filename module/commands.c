@@ -24,6 +24,7 @@
 #include "module/lease/lease.h"
 #include "module/lease/order.h"
 #include "module/lib/key.h"
+#include "module/marks/delivery.h"
 #include "module/marks/marks.h"
 #include "module/marks/pop_waiters.h"
 #include "module/marks/seal_primary.h"
@@ -232,7 +233,7 @@ bool kw_module_commands_register(rm_context *context) {
         /* A proxy uses no connection on which this fails, so it runs in every state and for every user. */
         {KW_MODULE_VERSION_COMMAND, version_command, "fast no-auth deny-script allow-stale allow-loading allow-busy"},
         {"kw.link", kw_module_marks_link_command, "fast deny-script no-monitor allow-stale allow-loading allow-busy"},
-        /* These five check the login themselves, so that they work whatever a user's ACL rules are. */
+        /* These six check the login themselves, so that they work whatever a user's ACL rules are. */
         {"kw.userlink", kw_module_marks_user_link_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {KW_ENDMARK_COMMAND, kw_seal_primary_end_command,
@@ -242,6 +243,8 @@ bool kw_module_commands_register(rm_context *context) {
         {KW_AGE_COMMAND, kw_part_server_age_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {"kw.applied", kw_seal_replica_applied_command,
+         "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
+        {"kw.delivered", kw_delivery_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {KW_ARRIVED_COMMAND, kw_seal_replica_arrived_command, "fast deny-script no-monitor allow-stale allow-loading"},
         /* With "may-replicate", a pause of writes postpones it like the write that follows it. */
@@ -257,6 +260,8 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.queue", kw_module_wait_queue_command, "fast deny-script"},
         {"kw.streams", kw_stream_peek_command, "deny-script"},
         {"kw.pubsub", kw_subscribers_command, "fast deny-script allow-stale allow-loading allow-busy"},
+        /* Only a script can call it, and the PUBLISH inside has the user's ACL rules. */
+        {KW_COUNTED_PUBLISH, kw_subscribers_publish_command, "fast may-replicate no-auth no-monitor"},
         {"kw.lane", lane_command, "fast deny-script allow-stale allow-loading"},
         /* "no-auth" exempts it from ACL rules, so that restricted users get LOCKED instead of NOPERM. */
         {"kw.locked", locked_command, "fast no-auth"},

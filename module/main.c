@@ -31,6 +31,7 @@
 #include "module/lease/yield_guard.h"
 #include "module/lib/internal_keys.h"
 #include "module/marks/batches.h"
+#include "module/marks/delivery.h"
 #include "module/marks/marks.h"
 #include "module/marks/pop_waiters.h"
 #include "module/marks/seal_primary.h"
@@ -84,6 +85,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
     if (has_all_locks) kw_lock_index_verify();
     kw_subscribers_tick();
     kw_broadcasts_on_loop(context);
+    if (!after_sleep) kw_delivery_before_sleep(kw_subscribers_are_spread());
     kw_module_marks_on_loop();
     kw_pop_waiters_on_loop(after_sleep);
     kw_module_families_on_loop(after_sleep);
@@ -198,6 +200,7 @@ static void on_disconnect(const rm_client_info *client) {
     kw_module_marks_forget_client(client->id);
     kw_batches_forget_client(client->id);
     kw_seal_replica_forget_client(client->id);
+    kw_delivery_forget_client(client->id);
 }
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
@@ -312,6 +315,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_pending_commands_init();
     kw_subscribers_init(context);
     kw_broadcasts_init(context);
+    kw_delivery_init(context);
     kw_transfer_init(context);
     kw_field_expiry_init(context);
     kw_creation_log_restart();
@@ -319,7 +323,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_step_server_init(&(struct kw_step_features){
         kw_module_families_block, kw_module_families_hide, kw_family_move_count_hidden, kw_module_families_update,
         kw_module_families_client_name, kw_module_families_patterns, admit_call, kw_module_wait_queue_exists,
-        kw_module_wait_queue_owes_element});
+        kw_module_wait_queue_owes_element, kw_subscribers_count_missing, kw_subscribers_count_beyond_numsub});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     options |= kw_atomic_migration_init(context, on_atomic_import);

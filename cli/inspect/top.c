@@ -131,10 +131,11 @@ static bool is_listed(const char *name, const char *list) {
 
 /* Returns true for commands that proxies and tools use to monitor or manage the cluster. */
 static bool is_internal(const char *name) {
-    return is_listed(name, " info ping cluster latency replconf psync config client hello auth command keyway readonly "
-                           "role dbsize acl asking wait slowlog kw.slots kw.restrict kw.lease kw.families kw.pause "
-                           "kw.link kw.mark kw.endmark kw.applied kw.age kw.prepare kw.prepare_ro kw.part kw.part_ro "
-                           "kw.probe kw.probe_ro ");
+    return is_listed(
+        name, " info ping cluster latency replconf psync config client hello auth command keyway readonly "
+              "role dbsize acl asking wait slowlog kw.slots kw.restrict kw.lease kw.families kw.pause "
+              "kw.link kw.mark kw.endmark kw.applied kw.delivered kw.age kw.prepare kw.prepare_ro kw.part kw.part_ro "
+              "kw.probe kw.probe_ro ");
 }
 
 /*

@@ -33,6 +33,7 @@
 #include "module/lease/stall.h"
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
+#include "module/marks/delivery.h"
 #include "module/marks/marks.h"
 #include "module/marks/pop_proof.h"
 #include "module/marks/pop_waiters.h"
@@ -221,10 +222,20 @@ static KW_INLINE enum verdict note_writes(struct kw_filter_request *r) {
 
 static void note_message(rm_command *command, enum kw_filter_command_kind kind) {
     if ((kind != PUBLISH && kind != SPUBLISH) || rm.CommandFilterArgsCount(command) != 3) return;
-    if (kind == PUBLISH)
+    if (kind == PUBLISH) {
         kw_broadcasts_note(kw_argument(command, 1));
-    else
+        kw_delivery_note_message(kw_argument(command, 1));
+    } else {
         kw_shard_messages_note(kw_argument(command, 1));
+    }
+}
+
+/* A filter cannot change a reply, so a script's PUBLISH gets another name if the server's count would be wrong. */
+static KW_NOINLINE bool divert_message(rm_command *command) {
+    if (rm.CommandFilterArgsCount(command) != 3 || !kw_context_is_in_script()) return false;
+    if (kw_subscribers_count_missing(kw_argument(command, 1)) == 0) return false;
+    kw_argument_replace(command, 0, KW_TEXT(KW_COUNTED_PUBLISH));
+    return true;
 }
 
 /* The module's own calls are never rejected or rewritten, but they can write. */
@@ -391,6 +402,7 @@ static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) 
         kw_module_marks_on_ping(r->command);
         r->kind = ORDINARY;
     }
+    if (r->kind == PUBLISH && divert_message(r->command)) return ACCEPT;
     if (r->kind == PUBLISH) note_message(r->command, PUBLISH);
     if (r->kind == POP) note_pop(r->command, r->name);
     if (r->kind == PUBLISH || r->kind == POP) r->kind = ORDINARY;

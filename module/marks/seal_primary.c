@@ -12,13 +12,16 @@
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/marks/batches.h"
+#include "module/marks/delivery.h"
 #include "module/marks/marks.h"
 #include "module/marks/pop_waiters.h"
 #include "module/marks/seal_stream.h"
 #include "module/server/argument.h"
+#include "module/server/node_table.h"
 
 enum { INLINE_BITS_SIZE = 256 };
-_Static_assert((int)KW_LEASE_RULE_MEMBERS_MAX <= (int)KW_RECEIPT_REPLICAS_MAX, "a receipt lists every member");
+_Static_assert((int)KW_LEASE_RULE_MEMBERS_MAX < (int)KW_RECEIPT_REPLICAS_MAX,
+               "a receipt lists every member, and the node");
 
 static struct kw_seal_rule *const rule = &kw_batches_rule;
 
@@ -47,6 +50,8 @@ static void describe_node(struct kw_seal_node *node) {
     node->role = current_role();
     node->now_ms = kw_lease->ran_ms;
     node->covered_ms = kw_lease->covered_ms;
+    node->limit = kw_node_table_own_id()[0] ? kw_delivery_limit() : 0;
+    node->self = node->limit ? kw_seal_wire_node(kw_node_table_own_id()) : 0;
     node->member_count = node->role == KW_SEAL_DEPOSED ? 0 : kw_lease->member_count;
     for (unsigned i = 0; i < node->member_count; i++)
         node->members[i] = kw_seal_wire_node(kw_lease->members[i].id.bytes);
@@ -120,6 +125,7 @@ static int end_batch(rm_context *context, struct kw_marked_link link, const stru
     uint64_t client_id = rm.GetClientId(context);
     struct kw_streamed message = {KW_STREAMED_SEAL, rule->epoch, link.id, seal->mark, .worker = seal->worker};
     kw_pop_waiters_on_seal(client_id, &message);
+    kw_delivery_on_batch_end();
     enum kw_batch_end end = kw_batches_end(client_id);
     forced_count += seal->is_forced;
     if (link.is_trusted) kw_seal_rule_adopt(rule, seal->epoch, seal->known);
@@ -134,6 +140,7 @@ static int end_batch(rm_context *context, struct kw_marked_link link, const stru
     }
 
     prepare_confirmation(&node);
+    if (node.limit) kw_delivery_expect(seal->worker, verdict.number);
     message.number = verdict.number;
     kw_module_marks_close(context, seal->mark, &message);
     if (end == KW_BATCH_OUTDATED) node.role = KW_SEAL_DEPOSED;

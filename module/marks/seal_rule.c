@@ -171,15 +171,19 @@ static bool needs_no_replica(const struct kw_seal_node *node) {
     return node->role == KW_SEAL_UNLEASED || (node->role == KW_SEAL_LEASED && node->member_count == 0);
 }
 
+static uint64_t within_limit(const struct kw_seal_node *node, uint64_t number) {
+    return node->limit ? lower(number, node->limit) : number;
+}
+
 static void raise_confirmed(struct kw_seal_rule *rule, const struct kw_seal_node *node) {
-    if (needs_no_replica(node)) rule->confirmed = rule->last;
+    if (needs_no_replica(node)) rule->confirmed = within_limit(node, rule->last);
     if (node->role != KW_SEAL_LEASED || rule->confirmed == rule->last) return;
 
     uint64_t reported = rule->last;
     for (unsigned i = 0; i < node->member_count; i++)
         reported = lower(reported, reported_number(rule, node->members[i]));
     uint64_t covered = node->covered_ms ? (node->covered_ms << KW_SEAL_RULE_CLOCK_SHIFT) - 1 : 0;
-    rule->confirmed = higher(rule->confirmed, higher(reported, lower(covered, rule->last)));
+    rule->confirmed = higher(rule->confirmed, within_limit(node, higher(reported, lower(covered, rule->last))));
 }
 
 /* ---- Seals */
@@ -206,13 +210,13 @@ struct kw_seal_verdict kw_seal_rule_seal(struct kw_seal_rule *rule, const struct
 
     /* What the sender knows holds for its own reads, also if the node does not adopt it. */
     uint64_t known = seal->epoch == rule->epoch && seal->known <= rule->last ? seal->known : 0;
-    bool is_all_clean = rule->is_following || needs_no_replica(node);
+    bool is_all_clean = rule->is_following || (needs_no_replica(node) && !node->limit);
     uint64_t needed = is_all_clean ? 0 : check_reads(rule, seal->reads, higher(rule->confirmed, known), dirty);
     if (!has_written && !seal->is_forced && needed == 0) return (struct kw_seal_verdict){0};
 
     /* The writes of an open batch that a read has seen are ahead of this seal in the replication stream. */
     uint64_t number = take_number(rule, node->now_ms);
-    if (needs_no_replica(node)) rule->confirmed = number;
+    if (needs_no_replica(node)) rule->confirmed = within_limit(node, number);
     return (struct kw_seal_verdict){.has_receipt = true, .number = number, .read_number = lower(needed, number)};
 }
 
@@ -227,6 +231,8 @@ size_t kw_seal_rule_print_receipt(const struct kw_seal_rule *rule, const struct 
     unsigned count = 0;
     for (; count < node->member_count; count++)
         print_copy(receipt, count, node->members[count], reported_number(rule, node->members[count]));
+    if (node->limit) print_copy(receipt, count++, node->self, node->limit);
+    unsigned member_count = count;
     for (unsigned i = 0; i < rule->report_count && count < KW_RECEIPT_REPLICAS_MAX; i++) {
         const struct kw_seal_report *report = &rule->reports[i];
         bool is_recent = node->now_ms - report->at_ms < KW_SEAL_RULE_REPORT_TTL_MS;
@@ -238,7 +244,7 @@ size_t kw_seal_rule_print_receipt(const struct kw_seal_rule *rule, const struct 
     kw_seal_wire_put(receipt, KW_RECEIPT_READ_NUMBER, verdict.read_number);
     kw_seal_wire_put(receipt, KW_RECEIPT_CONFIRMED, rule->confirmed);
     kw_seal_wire_put(receipt, KW_RECEIPT_ROLE, node->role);
-    kw_seal_wire_put(receipt, KW_RECEIPT_MEMBERS, node->member_count);
+    kw_seal_wire_put(receipt, KW_RECEIPT_MEMBERS, member_count);
     kw_seal_wire_put(receipt, KW_RECEIPT_REPLICAS, count);
     return (KW_RECEIPT_FIELDS + (size_t)count * KW_COPY_FIELDS) * sizeof(uint64_t);
 }

@@ -9,6 +9,9 @@
  *   - the metadata leader has covered the only member, with a later stamp of the lease's clock; or
  *   - no failover can promote a replica, because there is no member or no lease.
  *
+ * While a message is on its way to its subscribers (delivery.h), no number above a limit is confirmed. The receipts
+ * then list the node itself as one more member, which has reported that limit.
+ *
  * Guarantee: a read that a seal reports as clean has seen no announced write that an automatic failover can lose.
  *
  * No clock, I/O or allocation. A rule of all zeros needs kw_seal_rule_start_epoch() before any other call.
@@ -34,6 +37,8 @@ struct kw_seal_node {
     enum kw_seal_role role;
     uint64_t now_ms;     /* on the lease's clock; not before any stamp that the leader has read */
     uint64_t covered_ms; /* the leader has covered everything that ran before this stamp; or 0 */
+    uint64_t limit,
+        self; /* see above; a limit of 0 means none. It never goes below a number that was taken without it. */
     unsigned member_count;
     uint64_t members[KW_RECEIPT_REPLICAS_MAX];
 };

@@ -3,6 +3,9 @@
  * subscriber. The worker reports how many clients that subscription stands for, which is called its weight. A weight
  * belongs to its connection, and is neither saved nor replicated. See decision 4.
  *
+ * A worker also reports the clients that it has subscribed on other nodes. Such a remote weight is stored like that of
+ * one more subscription, with one more client, because the server does not count it.
+ *
  * The weights also show in which slots workers still listen to shard channels here. When such a slot changes its owner,
  * no node accepts its messages until those workers have moved:
  *
@@ -19,11 +22,13 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/queue.h>
 
 #include "base/glob.h"
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
+#include "module/lib/reply.h"
 #include "module/proxies/shard_messages.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
@@ -47,6 +52,7 @@ struct topic {
     LIST_ENTRY(topic) link; /* among the patterns, or among their carriers in its slot */
     enum topic_kind kind;
     long long clients, subscriptions; /* the sum and the number of its weights */
+    long long remotes;                /* how many of those are remote */
     rm_string *name;
 };
 
@@ -54,6 +60,7 @@ struct weight {
     LIST_ENTRY(weight) link; /* among those of the connection */
     struct weight_key {
         uint64_t client_id, topic; /* the topic's address */
+        uint64_t is_remote;
     } key;
     struct topic *topic;
     long long clients;
@@ -209,8 +216,8 @@ static struct topic *find_topic(enum topic_kind kind, struct kw_text name) {
     return rm.DictGetC(topics[kind], (void *)name.data, name.len, NULL);
 }
 
-static struct weight *find_weight(uint64_t client_id, const struct topic *t) {
-    struct weight_key key = {client_id, (uintptr_t)t};
+static struct weight *find_weight(uint64_t client_id, const struct topic *t, bool is_remote) {
+    struct weight_key key = {client_id, (uintptr_t)t, is_remote};
     return rm.DictGetC(weights, &key, sizeof(key), NULL);
 }
 
@@ -237,26 +244,28 @@ static struct topic *add_topic(enum topic_kind kind, struct kw_text name) {
     return t;
 }
 
-static struct weight *add_weight(uint64_t client_id, struct topic *t) {
+static struct weight *add_weight(uint64_t client_id, struct topic *t, bool is_remote) {
     struct weight_list *list = rm.DictGetC(connections, &client_id, sizeof(client_id), NULL);
     if (!list) {
         list = rm.Calloc(1, sizeof(*list));
         rm.DictSetC(connections, &client_id, sizeof(client_id), list);
     }
     struct weight *w = rm.Calloc(1, sizeof(*w));
-    w->key = (struct weight_key){client_id, (uintptr_t)t};
+    w->key = (struct weight_key){client_id, (uintptr_t)t, is_remote};
     w->topic = t;
     t->subscriptions++;
+    t->remotes += is_remote;
     LIST_INSERT_HEAD(list, w, link);
     rm.DictSetC(weights, &w->key, sizeof(w->key), w);
     return w;
 }
 
-static void set_weight(uint64_t client_id, enum topic_kind kind, struct kw_text name, long long clients) {
+static void set_weight(uint64_t client_id, enum topic_kind kind, struct kw_text name, long long clients,
+                       bool is_remote) {
     struct topic *t = find_topic(kind, name);
     if (!t) t = add_topic(kind, name);
-    struct weight *w = find_weight(client_id, t);
-    if (!w) w = add_weight(client_id, t);
+    struct weight *w = find_weight(client_id, t, is_remote);
+    if (!w) w = add_weight(client_id, t, is_remote);
     t->clients += clients - w->clients;
     w->clients = clients;
 }
@@ -264,6 +273,7 @@ static void set_weight(uint64_t client_id, enum topic_kind kind, struct kw_text 
 static void remove_weight(struct weight *w) {
     struct topic *t = w->topic;
     t->clients -= w->clients;
+    t->remotes -= w->key.is_remote != 0;
     LIST_REMOVE(w, link);
     rm.DictDelC(weights, &w->key, sizeof(w->key), NULL);
     rm.Free(w);
@@ -274,6 +284,22 @@ static void remove_weight(struct weight *w) {
     rm.DictDelC(topics[t->kind], (void *)kw_text_of(t->name).data, kw_text_of(t->name).len, NULL);
     rm.FreeString(NULL, t->name);
     rm.Free(t);
+}
+
+static void delete_weight(uint64_t client_id, enum topic_kind kind, struct kw_text name, bool is_remote) {
+    struct weight *w = find_weight(client_id, find_topic(kind, name), is_remote);
+    if (w) remove_weight(w);
+}
+
+/* The number is -1 for a subscription on this node that stands for no client. Returns false if it is invalid. */
+static bool set_remote_weight(uint64_t client_id, enum topic_kind kind, struct kw_text name, struct kw_text number) {
+    long long clients;
+    if (!kw_text_to_integer(number, &clients) || clients < -1 || clients > INT32_MAX) return false;
+    if (clients == 0)
+        delete_weight(client_id, kind, name, true);
+    else
+        set_weight(client_id, kind, name, clients + 1, true);
+    return true;
 }
 
 void kw_subscribers_forget_client(uint64_t client_id) {
@@ -303,6 +329,39 @@ static long long correction(enum topic_kind kind, struct kw_text name) {
             sum += t->clients - t->subscriptions;
     }
     return sum;
+}
+
+long long kw_subscribers_count_missing(struct kw_text channel) {
+    return correction(MESSAGE, channel);
+}
+
+long long kw_subscribers_count_beyond_numsub(struct kw_text channel) {
+    long long sum = correction(CHANNEL, channel);
+    for (const struct topic *t = LIST_FIRST(&patterns); t; t = LIST_NEXT(t, link))
+        if (matches(kw_text_of(t->name), channel)) sum += t->clients - t->remotes;
+    return sum;
+}
+
+int kw_subscribers_publish_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc != 3) return rm.WrongArity(context);
+    if (!kw_context_is_in_script() || kw_server_call_is_running)
+        return rm.ReplyWithError(context, "ERR only the filter can use this command");
+    struct kw_arena arena = {0};
+    kw_server_call_is_running = true;
+    struct kw_text reply = kw_server_call_copy(&arena, rm.Call(context, "PUBLISH", "ECss", argv[1], argv[2]));
+    kw_server_call_is_running = false;
+    struct kw_reply_token token = kw_reply_head(reply);
+    if (token.type == ':')
+        rm.ReplyWithLongLong(context, MAX(0, token.integer + kw_subscribers_count_missing(kw_text_of(argv[1]))));
+    else
+        rm.ReplyWithError(context,
+                          token.type == '-' ? kw_arena_copy(&arena, token.text).data : "ERR PUBLISH has failed");
+    kw_arena_deinit(&arena);
+    return RM_OK;
+}
+
+bool kw_subscribers_are_spread(void) {
+    return spread[0] == 'y' || spread[0] == 'a'; /* "yes" or "all" */
 }
 
 /* ---- Carriers */
@@ -352,8 +411,8 @@ static int reply_with_corrections(rm_context *context, rm_string **argv, int arg
 }
 
 /*
- * KW.PUBSUB SET kind name clients | DEL kind name | LEAVE SHARD name | COUNT kind name [kind name ...] |
- *           MISSED SHARD name old_node_id | ISREPLICA | SPREAD value
+ * KW.PUBSUB SET kind name clients | DEL kind name | REMOTE kind name clients | LEAVE SHARD name |
+ *           COUNT kind name [kind name ...] | MISSED SHARD name old_node_id | ISREPLICA | SPREAD value
  */
 int kw_subscribers_command(rm_context *context, rm_string **argv, int argc) {
     if (argc == 3 && kw_text_is(kw_text_of(argv[1]), "spread")) {
@@ -370,10 +429,12 @@ int kw_subscribers_command(rm_context *context, rm_string **argv, int argc) {
     enum topic_kind kind = parse_kind(argv[2]);
     uint64_t clients, client_id = rm.GetClientId(context);
     if (kind < KINDS && argc == 5 && kw_text_is(action, "set") && kw_string_to_number(argv[4], INT32_MAX, &clients)) {
-        set_weight(client_id, kind, name, (long long)clients);
+        set_weight(client_id, kind, name, (long long)clients, false);
     } else if (kind < KINDS && argc == 4 && kw_text_is(action, "del")) {
-        struct weight *w = find_weight(client_id, find_topic(kind, name));
-        if (w) remove_weight(w);
+        delete_weight(client_id, kind, name, false);
+    } else if (kind < SHARD && argc == 5 && kw_text_is(action, "remote")) {
+        if (!set_remote_weight(client_id, kind, name, kw_text_of(argv[4])))
+            return rm.ReplyWithError(context, KW_BAD_NUMBER);
     } else if (kind == SHARD && argc == 4 && kw_text_is(action, "leave")) {
         close_slot(name);
     } else if (kind == SHARD && argc == 5 && kw_text_is(action, "missed")) {

@@ -400,7 +400,8 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     if (watches) req->plan.flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
     kw_transaction_move_kept(session, req);
     kw_request_enqueue(&session->pipeline, req);
-    if (session->queued_write || fenced) kw_durable_mark(worker, req); /* the gate may write */
+    /* The gate may write. A message needs a seal too, or later ones could overtake it. */
+    if (session->queued_write || fenced || txn->publishes) kw_durable_mark(worker, req);
     kw_dispatch_send(session, req, &txn->frames);
 }
 

@@ -80,6 +80,20 @@ void kw_order_confirm_take(struct kw_order_shard *shard, const struct kw_receipt
 
 /* ---- Reports */
 
+void kw_order_confirm_take_delivery(struct kw_order_shard *shard, const struct kw_replica_report *report) {
+    for (unsigned i = 0; report->epoch == shard->epoch && i < shard->member_count; i++) {
+        if (shard->copies[i].node == report->node)
+            shard->copies[i].number = MAX(shard->copies[i].number, report->number);
+    }
+}
+
+bool kw_order_confirm_has_member(const struct kw_order_shard *shard, uint64_t node) {
+    for (unsigned i = 0; i < shard->member_count; i++) {
+        if (shard->copies[i].node == node) return true;
+    }
+    return false;
+}
+
 /* Returns the last seal that the node has applied, whether it has told this worker or its primary. */
 static uint64_t applied_by(const struct kw_order_shard *shard, const struct kw_order_replica *replicas, unsigned count,
                            uint64_t node) {

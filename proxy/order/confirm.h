@@ -78,6 +78,12 @@ struct kw_order_shard {
 /* Takes a receipt whose role is not DEPOSED. One of another epoch starts over. Call the next function afterward. */
 void kw_order_confirm_take(struct kw_order_shard *shard, const struct kw_receipt *receipt, uint64_t now_us);
 
+/* Takes a primary's report on its messages, for which it lists itself as a member. Call the next function afterward. */
+void kw_order_confirm_take_delivery(struct kw_order_shard *shard, const struct kw_replica_report *report);
+
+/* Returns true if the newest receipt lists this member. */
+bool kw_order_confirm_has_member(const struct kw_order_shard *shard, uint64_t node);
+
 /*
  * Raises the shard's numbers after a receipt or a report. `are_all` is false if the topology may omit some replicas,
  * because it does not list their primary as one that serves.

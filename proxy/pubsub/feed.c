@@ -10,6 +10,7 @@
  * such broadcasts in a marker. The worker then keeps a feed to that origin, only to notice its loss.
  */
 #include <string.h>
+#include <sys/param.h>
 #include <sys/queue.h>
 
 #include "base/alloc.h"
@@ -27,6 +28,7 @@
 #include "proxy/upstream/link.h"
 
 enum { HEAD_MAX = 64 * 1024 };
+enum { REPORT_WAIT_US = 200 * 1000 };         /* for a node that only counts the subscribers */
 enum { FAMILIES_WAIT_US = 10 * 1000 * 1000 }; /* a worker without the metadata service polls for them much sooner */
 
 /* A command that awaits its reply. */
@@ -50,10 +52,11 @@ struct kw_pubsub_feed {
     struct kw_node *node; /* borrowed; outlives the link */
     struct kw_link *link; /* borrowed until on_lost() */
     STAILQ_HEAD(, op) ops;
-    unsigned users;    /* number of sources that use this feed */
-    bool broken;       /* it is lost, or a command could not be sent; the feed is closed at the next tick */
-    bool lacks_module; /* the node has rejected KW.PUBSUB */
-    bool is_origin;    /* the node's clients broadcast messages, which counts as a user */
+    unsigned users;     /* number of sources that use this feed */
+    bool broken;        /* it is lost, or a command could not be sent; the feed is closed at the next tick */
+    bool lacks_module;  /* the node has rejected KW.PUBSUB */
+    bool is_origin;     /* the node's clients broadcast messages, which counts as a user */
+    uint64_t census_id; /* 0 unless it is enrolled, which also counts as a user */
     struct kw_event_filter filter;
     bool filtering;                         /* the feed has carried a subscription to notifications */
     enum marker_state markers, bus_markers; /* its subscriptions to their two channels */
@@ -206,9 +209,59 @@ uint64_t kw_pubsub_feed_send(struct kw_pubsub_feed *feed, const struct kw_pubsub
         send_op(feed, op, "KW.PUBSUB MISSED %s %.*s %s", kind, KW_ARG(name), node_id(topic->main));
         break;
     case KW_FEED_DELETE_WEIGHT: send_op(feed, op, "KW.PUBSUB DEL %s %.*s", kind, KW_ARG(name)); break;
+    case KW_FEED_REPORT: KW_ASSERT(false);
     }
     return op->serial;
 }
+
+/* ---- the census */
+
+bool kw_pubsub_feed_enroll(struct kw_pubsub_feed *feed) {
+    if (feed->census_id) return false;
+    feed->census_id = ++feed->pubsub->next_serial;
+    kw_pubsub_feed_use(feed, 1);
+    kw_pubsub_feed_watch_bus(feed); /* exempts the connection from the node's idle timeout */
+    return true;
+}
+
+void kw_pubsub_feed_dismiss(struct kw_pubsub_feed *feed) {
+    KW_ASSERT(feed->census_id);
+    feed->census_id = 0;
+    kw_pubsub_feed_use(feed, -1);
+}
+
+struct kw_pubsub_feed *kw_pubsub_feed_next_enrolled(const struct kw_pubsub *pubsub,
+                                                    const struct kw_pubsub_feed *previous) {
+    struct kw_pubsub_feed *feed = previous ? LIST_NEXT(previous, entry) : LIST_FIRST(&pubsub->feeds);
+    while (feed && !feed->census_id) feed = LIST_NEXT(feed, entry);
+    return feed;
+}
+
+uint64_t kw_pubsub_feed_census_id(const struct kw_pubsub_feed *feed) {
+    return feed->census_id;
+}
+
+static bool is_slow(const struct kw_pubsub_feed *feed) {
+    const struct op *op = STAILQ_FIRST(&feed->ops);
+    if (!feed->node->serves_slots || feed->node->failures > 0) return true;
+    return op && kw_worker_now_us(feed->pubsub->worker) - op->sent_us >= REPORT_WAIT_US;
+}
+
+void kw_pubsub_feed_report(struct kw_pubsub_feed *feed, const struct kw_pubsub_topic *topic, long long clients) {
+    if (feed->broken || feed->lacks_module) return;
+    struct op *op = op_new(topic->kind, topic->name, topic->node.len);
+    op->serial = ++feed->pubsub->next_serial;
+    op->command = KW_FEED_REPORT;
+    op->unsubscribing = is_slow(feed) ? NULL : feed->pubsub->unsubscribing;
+    if (op->unsubscribing) op->unsubscribing->pending++;
+    send_op(feed, op, "KW.PUBSUB REMOTE %s %.*s %lld", kw_count_names[op->kind], (int)op->len, op->name, clients);
+}
+
+bool kw_pubsub_feed_is_worth_awaiting(const struct kw_pubsub_feed *feed, uint64_t serial) {
+    return !feed->broken && awaited_serial(feed) <= serial && !is_slow(feed);
+}
+
+/* ---- the end of a command */
 
 static struct op *pop(struct kw_pubsub_feed *feed) {
     struct op *op = STAILQ_FIRST(&feed->ops);
@@ -228,7 +281,10 @@ static void complete_op(struct kw_pubsub_feed *feed, bool has_missed) {
     KW_ASSERT(!op->query);
     struct kw_pubsub_topic *topic = kw_pubsub_topic_find(feed->pubsub, op->kind, op->name, op->len);
     if (op->serial == 0) *marker_state_of(feed, op->name) = MARKERS_ON;
-    if (topic) kw_pubsub_topic_confirmed(topic, feed, op->serial, has_missed);
+    if (topic && op->command == KW_FEED_REPORT)
+        kw_pubsub_topic_check_ready(topic);
+    else if (topic)
+        kw_pubsub_topic_confirmed(topic, feed, op->serial, has_missed);
     op_free(op);
 }
 
@@ -550,8 +606,9 @@ static void on_lost(struct kw_link *link) {
  * it.
  */
 static void release_unsubscribing(struct kw_pubsub_feed *feed, uint64_t now_us, uint64_t timeout_us) {
-    for (struct op *op = STAILQ_FIRST(&feed->ops); op && now_us - op->sent_us >= timeout_us;
+    for (struct op *op = STAILQ_FIRST(&feed->ops); op && now_us - op->sent_us >= MIN(timeout_us, REPORT_WAIT_US);
          op = STAILQ_NEXT(op, entry)) {
+        if (op->command != KW_FEED_REPORT && now_us - op->sent_us < timeout_us) continue;
         struct kw_unsubscribing *unsubscribing = op->unsubscribing;
         op->unsubscribing = NULL;
         if (unsubscribing) kw_pubsub_unsubscribing_step(unsubscribing);

@@ -1,8 +1,8 @@
 /*
  * Corrects the subscriber counts in the replies to PUBLISH, SPUBLISH and PUBSUB, including inside MULTI. A node counts
  * each worker as one subscriber, however many clients it serves. A query in front of the request asks the node's module
- * for the difference. Another node than the channel's knows no subscribers, so a transaction there counts only this
- * proxy's clients. Counts inside scripts are not corrected here. Worker thread only.
+ * for the difference. Other nodes than the channel's know the subscribers from census.c. The module itself corrects the
+ * counts inside scripts and steps. Worker thread only.
  */
 #pragma once
 

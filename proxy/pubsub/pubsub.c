@@ -316,7 +316,7 @@ static bool all_ready(struct kw_subscribe_wait *wait) {
                 return false;
         }
     }
-    return true;
+    return kw_pubsub_census_has_arrived(wait->session->worker->pubsub, wait->serial);
 }
 
 /* Replies to SUBSCRIBE. From now on the client gets messages. */
@@ -394,7 +394,9 @@ void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, co
     wait->req = kw_request_new(worker);
     wait->req->plan.flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
     kw_request_enqueue(&session->pipeline, wait->req);
+    uint64_t earlier = pubsub->next_serial;
     for (size_t i = 0; i < count; i++) wait->members[i] = member_get(session, kind, &names[i]);
+    if (kind != KW_TOPIC_SHARD && pubsub->next_serial > earlier) wait->serial = pubsub->next_serial;
     if (all_ready(wait)) finish(wait);
 }
 
@@ -607,6 +609,7 @@ void kw_pubsub_notify(struct kw_pubsub_topic *topic, const struct kw_notificatio
 
 void kw_pubsub_on_topology(struct kw_worker *worker) {
     kw_pubsub_topic_place_all(worker->pubsub);
+    kw_pubsub_census_tick(worker->pubsub);
     kw_pubsub_home_advance(worker->pubsub);
     check_waits(worker->pubsub, kw_worker_now_us(worker));
 }
@@ -624,6 +627,7 @@ void kw_pubsub_tick(struct kw_pubsub *pubsub) {
     /* This precedes kw_pubsub_feed_tick(), which closes feeds without sources. */
     if (pubsub->needs_placement) kw_pubsub_topic_place_all(pubsub);
     kw_pubsub_home_advance(pubsub);
+    kw_pubsub_census_tick(pubsub);
     kw_pubsub_feed_tick(pubsub);
     check_waits(pubsub, kw_worker_now_us(pubsub->worker));
 }

@@ -69,6 +69,9 @@ struct kw_pubsub_topic {
     unsigned pending, active;  /* members without and with a confirmation */
     struct kw_source *sources; /* owned */
     unsigned source_count;
+    bool is_in_census;                /* the other primaries learn its weight; see census.c */
+    struct kw_census_report *reports; /* owned; by the index of their node */
+    size_t report_count;
     struct kw_pubsub_feed *main; /* borrowed; the feed that delivers its messages, or those of its first lane */
     char name[];
 };
@@ -84,6 +87,7 @@ struct kw_subscribe_wait {
     size_t cursor; /* the index of the member that was not ready at the last check */
     uint64_t deadline_us;
     struct kw_outq early; /* messages that a node has counted the client for; they follow the reply */
+    uint64_t serial;      /* of the last command that was sent for it */
     bool drops_early;     /* there were too many, or a gap, so the subscriptions start with the reply */
 };
 
@@ -155,6 +159,7 @@ struct kw_pubsub {
     uint64_t markers;                     /* number of cut markers received */
     struct kw_stream_position delivering; /* of the message being delivered */
     uint64_t next_serial;
+    size_t census_topics, census_nodes;
     uint64_t retired_until_us;              /* when the retired memberships end, or 0 if there are none */
     uint64_t renamed_serial;                /* of the last command that kw_pubsub_rename() has sent */
     struct kw_unsubscribing *unsubscribing; /* borrowed; the UNSUBSCRIBE that commands are being sent for */
@@ -184,6 +189,8 @@ void kw_pubsub_topic_place_all(struct kw_pubsub *pubsub);
 bool kw_pubsub_topic_is_active(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
 /* Returns true if the topic gets its ordinary messages from the feed. */
 bool kw_pubsub_topic_delivers_from(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
+/* Returns how many clients the feed's node counts for the topic's subscription there, if it has one. */
+unsigned kw_pubsub_topic_counted(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
 /* Returns the serial of the SUBSCRIBE that was sent on the feed, or 0. */
 uint64_t kw_pubsub_topic_serial(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
 /* Call after a member has joined or left. Returns the serial for kw_pubsub_topic_counts(). */
@@ -201,7 +208,29 @@ void kw_pubsub_topic_confirmed(struct kw_pubsub_topic *topic, const struct kw_pu
 void kw_pubsub_topic_source_ended(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
 void kw_pubsub_topic_source_lost(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
 
+/* ---- census.c */
+/* Call these for a new topic, after its weight or its sources have changed, and before it is freed. */
+void kw_pubsub_census_add(struct kw_pubsub_topic *topic);
+void kw_pubsub_census_update(struct kw_pubsub_topic *topic);
+void kw_pubsub_census_remove(struct kw_pubsub_topic *topic);
+/* Returns true if the primaries have confirmed the commands up to this serial, except for those that are slow. */
+bool kw_pubsub_census_has_arrived(const struct kw_pubsub *pubsub, uint64_t serial);
+/* Reports to new primaries, and to those whose feed was lost. Dismisses the other nodes. */
+void kw_pubsub_census_tick(struct kw_pubsub *pubsub);
+
 /* ---- feed.c */
+/* Keeps the feed open for the census, until it is dismissed. Returns false if it was already enrolled. */
+bool kw_pubsub_feed_enroll(struct kw_pubsub_feed *feed);
+void kw_pubsub_feed_dismiss(struct kw_pubsub_feed *feed);
+/* Returns the enrolled feed after `previous`, or the first one after NULL. Ends with NULL. */
+struct kw_pubsub_feed *kw_pubsub_feed_next_enrolled(const struct kw_pubsub *pubsub,
+                                                    const struct kw_pubsub_feed *previous);
+/* Returns a number that no other enrollment of the worker has had, or 0 if the feed is not enrolled. */
+uint64_t kw_pubsub_feed_census_id(const struct kw_pubsub_feed *feed);
+/* Tells the node how many of the topic's clients it does not count by itself. */
+void kw_pubsub_feed_report(struct kw_pubsub_feed *feed, const struct kw_pubsub_topic *topic, long long clients);
+/* Returns true if a command up to this serial has no reply yet, unless the node is slow. */
+bool kw_pubsub_feed_is_worth_awaiting(const struct kw_pubsub_feed *feed, uint64_t serial);
 /* The names of the commands and pushes for each kind of topic. */
 extern const struct kw_topic_verbs { const char *subscribe, *unsubscribe, *message; } kw_topic_verbs[KW_TOPIC_KINDS];
 /* Returns the node's feed, and creates it if necessary. Returns NULL if the node is unreachable. */
@@ -212,6 +241,7 @@ enum kw_feed_command {
     KW_FEED_UNSUBSCRIBE,
     KW_FEED_SET_WEIGHT,
     KW_FEED_DELETE_WEIGHT,
+    KW_FEED_REPORT, /* only through kw_pubsub_feed_report() */
     KW_FEED_LEAVE,
     KW_FEED_CHECK /* asks for messages since the shard channel has left topic->main */
 };

@@ -1,7 +1,7 @@
 /*
  * Process-wide subscriber counts, for INFO and for the replies of nodes that do not know a channel's subscribers: those
- * without the module, and other shards than the channel's. A mutex protects the counts. Message delivery does not use
- * them.
+ * without the module, and those that lack a report (census.c). A mutex protects the counts. Message delivery does not
+ * use them.
  */
 #pragma once
 

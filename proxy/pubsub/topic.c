@@ -40,6 +40,7 @@ struct kw_pubsub_topic *kw_pubsub_topic_get(struct kw_pubsub *pubsub, enum kw_to
     topic->lanes = kw_pubsub_lane_range_of(pubsub->worker, kind, (struct kw_arg){name, len});
     for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) pubsub->lanes[i].topics++;
     kw_table_add(&pubsub->topics[kind], &topic->node, topic->name, len);
+    kw_pubsub_census_add(topic);
     return topic;
 }
 
@@ -73,6 +74,7 @@ void kw_pubsub_topic_free(struct kw_pubsub_topic *topic) {
     KW_ASSERT(LIST_EMPTY(&topic->members));
     KW_ASSERT(topic->pending == 0 && topic->weight == 0 && topic->active == 0);
     while (topic->source_count > 0) drop_source(topic, 0, true);
+    kw_pubsub_census_remove(topic);
     struct kw_pubsub *pubsub = topic->pubsub;
     kw_table_remove(&pubsub->topics[topic->kind], &topic->node);
     for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) {
@@ -136,13 +138,14 @@ static bool may_notify(const struct kw_pubsub_topic *topic, const struct kw_node
 }
 
 /*
- * Reports the number of clients, except to nodes that only supply notifications. A shard channel always has a weight,
- * because the module holds back the slot's messages during a handover until the old owner's weights are gone. So does a
- * pattern, because the server does not tell the module which patterns it has.
+ * Reports the number of clients, except to replicas that only supply notifications. A shard channel always has a
+ * weight, because the module holds back the slot's messages during a handover until the old owner's weights are gone.
+ * So does a pattern, because the server does not tell the module which patterns it has.
  */
 static void update_weight(struct kw_pubsub_topic *topic, struct kw_source *source) {
     if (source->weight == topic->weight && (source->is_weighed || topic->kind == KW_TOPIC_CHANNEL)) return;
-    if (!source->is_weighed && !serves(topic, source->feed)) return;
+    bool is_counted = topic->is_in_census && kw_pubsub_feed_census_id(source->feed);
+    if (!source->is_weighed && !is_counted && !serves(topic, source->feed)) return;
     uint64_t serial = kw_pubsub_feed_send(source->feed, topic, KW_FEED_SET_WEIGHT);
     if (serial) source->sent = serial;
     source->weight = topic->weight;
@@ -172,6 +175,11 @@ static void require_source(struct kw_pubsub_topic *topic, struct kw_node *node) 
 bool kw_pubsub_topic_is_active(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
     const struct kw_source *source = source_at(topic, feed);
     return source && source->active;
+}
+
+unsigned kw_pubsub_topic_counted(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
+    const struct kw_source *source = source_at(topic, feed);
+    return source ? source->weight : 0;
 }
 
 uint64_t kw_pubsub_topic_serial(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
@@ -269,6 +277,7 @@ void kw_pubsub_topic_place(struct kw_pubsub_topic *topic) {
             topic->pubsub->needs_placement = true;
         }
     }
+    kw_pubsub_census_update(topic);
 }
 
 void kw_pubsub_topic_place_all(struct kw_pubsub *pubsub) {
@@ -284,6 +293,7 @@ uint64_t kw_pubsub_topic_update(struct kw_pubsub_topic *topic) {
         update_weight(topic, &topic->sources[i]);
         if (topic->sources[i].feed == topic->main) serial = topic->sources[i].sent;
     }
+    kw_pubsub_census_update(topic);
     return serial;
 }
 

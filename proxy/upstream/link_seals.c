@@ -133,6 +133,7 @@ void kw_link_seals_update(struct kw_node *primary) {
         replicas[i] = (struct kw_order_replica){replica->role.id, is_awaited(replica), replica->seals.watch.report};
     }
     bool is_listed = (primary->serves_slots || primary->imports) && !primary->failed && !primary->role.is_replica;
+    kw_order_confirm_take_delivery(&primary->seals.shard, &primary->seals.delivery.report);
     kw_order_confirm_update(&primary->seals.shard, replicas, count, is_listed);
     if (replicas != few) kw_free(replicas);
     release_all(primary, false);
@@ -188,6 +189,7 @@ static void take_receipt(struct kw_link *link, const struct kw_receipt *receipt)
     link->marks.was_demoted = false;
     kw_order_confirm_take(&node->seals.shard, receipt, kw_worker_now_us(link->worker));
     for (unsigned i = 0; i < node->replica_count; i++) kw_replica_watch_ensure(node->replicas[i]);
+    if (kw_order_confirm_has_member(&node->seals.shard, node->role.id)) kw_replica_watch_ensure_delivery(node);
     kw_link_seals_update(node);
 }
 

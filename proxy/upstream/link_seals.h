@@ -29,6 +29,7 @@ struct kw_link_seals {
 
 struct kw_node_seals {
     struct kw_replica_watch watch; /* for a replica; the other fields are for a primary */
+    struct kw_replica_watch delivery;
     struct kw_order_shard shard;
     LIST_HEAD(kw_waiting_links, kw_link) waiting; /* borrowed; includes every link with numbered waiters */
     uint64_t repeated_us;

@@ -17,21 +17,27 @@ enum {
     DEAD_US = 2 * 1000 * 1000,
 };
 
+static bool watches_delivery(const struct kw_link *link) {
+    return link->owner_ref == &link->node->seals.delivery;
+}
+
 static void send_polls(struct kw_link *link) {
-    struct kw_replica_watch *watch = &link->node->seals.watch;
+    struct kw_replica_watch *watch = link->owner_ref;
     struct kw_str frame = {0};
-    kw_resp_command(&frame, "KW.APPLIED %" PRIu64, link->worker->links.seal_name);
+    kw_resp_command(&frame, "%s %" PRIu64, watches_delivery(link) ? "KW.DELIVERED" : "KW.APPLIED",
+                    link->worker->links.seal_name);
     while (watch->polls < POLLS_MAX && kw_link_send_untracked(link, frame.data, frame.len) == 0) watch->polls++;
     kw_str_deinit(&frame);
 }
 
 static void on_error(struct kw_link *link, const char *text KW_UNUSED, size_t len KW_UNUSED) {
+    struct kw_replica_watch *watch = link->owner_ref;
     kw_link_close(link, "the replica did not report");
-    link->node->seals.watch.retry_us = kw_worker_now_us(link->worker) + REJECTED_US;
+    watch->retry_us = kw_worker_now_us(link->worker) + REJECTED_US;
 }
 
 static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
-    struct kw_node *replica = link->node;
+    struct kw_replica_watch *watch = link->owner_ref;
     char text[2 * REPORT_SIZE];
     struct kw_resp_reader reader = kw_resp_reader_over(text, kw_outq_peek(reply, text, sizeof(text)));
     struct kw_arg report = kw_resp_take_string(&reader);
@@ -39,16 +45,17 @@ static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
         on_error(link, "", 0);
         return;
     }
-    replica->seals.watch.report = (struct kw_replica_report){kw_seal_wire_get(report.data, KW_REPORT_NODE),
-                                                             kw_seal_wire_get(report.data, KW_REPORT_EPOCH),
-                                                             kw_seal_wire_get(report.data, KW_REPORT_NUMBER)};
-    replica->seals.watch.silent_us = 0;
-    if (--replica->seals.watch.polls < POLLS_MIN) send_polls(link);
-    if (replica->role.primary) kw_link_seals_update(replica->role.primary);
+    watch->report = (struct kw_replica_report){kw_seal_wire_get(report.data, KW_REPORT_NODE),
+                                               kw_seal_wire_get(report.data, KW_REPORT_EPOCH),
+                                               kw_seal_wire_get(report.data, KW_REPORT_NUMBER)};
+    watch->silent_us = 0;
+    if (--watch->polls < POLLS_MIN) send_polls(link);
+    struct kw_node *primary = watches_delivery(link) ? link->node : link->node->role.primary;
+    if (primary) kw_link_seals_update(primary);
 }
 
 static void on_lost(struct kw_link *link) {
-    struct kw_replica_watch *watch = &link->node->seals.watch;
+    struct kw_replica_watch *watch = link->owner_ref;
     *watch = (struct kw_replica_watch){.retry_us = kw_worker_now_us(link->worker) + REOPEN_US, .report = watch->report};
 }
 
@@ -56,16 +63,21 @@ static void on_ready(struct kw_link *link) {
     send_polls(link);
 }
 
-void kw_replica_watch_ensure(struct kw_node *replica) {
+static void open_link(struct kw_node *node, struct kw_replica_watch *watch) {
     static const struct kw_link_owner owner = {
         .on_error = on_error, .replied = on_replied, .ready = on_ready, .lost = on_lost, .is_shared = true};
-    struct kw_replica_watch *watch = &replica->seals.watch;
-    if (KW_LIKELY(watch->link != NULL) || replica->worker->stopping) return;
+    if (!node->worker->stopping && kw_worker_now_us(node->worker) >= watch->retry_us)
+        watch->link = kw_link_pool_new_push(node, &owner, watch);
+}
 
+void kw_replica_watch_ensure(struct kw_node *replica) {
+    if (KW_LIKELY(replica->seals.watch.link != NULL)) return;
     /* A replica that has just returned can join the in-sync set while the topology still has it as failed. */
-    if (replica->failed && replica->sync < KW_SYNC_JOINING) return;
-    if (kw_worker_now_us(replica->worker) >= watch->retry_us)
-        watch->link = kw_link_pool_new_push(replica, &owner, NULL);
+    if (!replica->failed || replica->sync >= KW_SYNC_JOINING) open_link(replica, &replica->seals.watch);
+}
+
+void kw_replica_watch_ensure_delivery(struct kw_node *primary) {
+    if (!primary->seals.delivery.link) open_link(primary, &primary->seals.delivery);
 }
 
 void kw_replica_watch_check(struct kw_node *replica) {
@@ -79,4 +91,5 @@ void kw_replica_watch_check(struct kw_node *replica) {
 
 void kw_replica_watch_tick(struct kw_node *node) {
     if (node->seals.watch.link && !node->role.primary) kw_link_close(node->seals.watch.link, "no longer needed");
+    if (node->seals.delivery.link && !node->serves_slots) kw_link_close(node->seals.delivery.link, "no longer needed");
 }

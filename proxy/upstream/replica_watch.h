@@ -1,6 +1,9 @@
 /*
  * A worker's link to a replica, on which that replica reports each of the worker's seals as soon as it has applied it
  * (link_seals.h). Without this link, the same reports arrive through the primary, but more slowly. Worker thread only.
+ *
+ * A primary on which scripts or transactions publish gets such a link too. It reports when their messages have reached
+ * the subscribers' node (module/marks/delivery.h).
  */
 #pragma once
 
@@ -17,7 +20,9 @@ struct kw_replica_watch {
 
 /* Opens the link, unless it exists or has just failed. */
 void kw_replica_watch_ensure(struct kw_node *replica);
+/* Likewise for a primary that has listed itself as a member. */
+void kw_replica_watch_ensure_delivery(struct kw_node *primary);
 /* Replaces a link that seems dead. Call it periodically while replies wait for the replica's shard. */
 void kw_replica_watch_check(struct kw_node *replica);
-/* Closes the link of a node that is no longer a replica. Call it on every tick. */
+/* Closes the link that a node no longer needs in its role. Call it on every tick. */
 void kw_replica_watch_tick(struct kw_node *node);

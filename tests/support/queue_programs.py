@@ -15,7 +15,7 @@ import harness
 INTERPRETERS = {".js": "node", ".php": "php", ".py": sys.executable, ".rb": "ruby"}
 # Keyway sends these at a fixed rate, however many jobs run.
 POLLING = ("acl", "auth", "cluster", "command", "config", "info", "ping", "replconf", "kw.lease", "kw.slots")
-SEALS = ("kw.endmark", "kw.await", "kw.arrived", "kw.applied")  # they follow every write, wherever its keys are
+SEALS = ("kw.endmark", "kw.await", "kw.arrived", "kw.applied", "kw.delivered")  # they follow every write, wherever its keys are
 TIMEOUT_S = 300
 
 

@@ -148,6 +148,14 @@ static char *write_call_options(char *at, unsigned flags, bool may_write) {
     return at;
 }
 
+static struct kw_text count_subscribers(struct kw_arena *arena, struct kw_text channel, struct kw_text reply) {
+    if (reply.data[0] != ':') return reply;
+    long long count = kw_reply_head(reply).integer + server.features.count_missing_subscribers(channel);
+    struct kw_builder corrected = {.arena = arena};
+    kw_builder_header(&corrected, ':', count > 0 ? count : 0);
+    return kw_builder_contents(&corrected);
+}
+
 /* The server does not compact a value that it shares with the module, so an integer is passed as bytes. */
 static struct kw_text call(struct kw_arena *arena, struct kw_text_list argv, unsigned flags) {
     bool may_write = current.may_replicate && !(flags & KW_CALL_READ);
@@ -171,7 +179,7 @@ static struct kw_text call(struct kw_arena *arena, struct kw_text_list argv, uns
     struct kw_text reply = keep_reply(arena, result);
     kw_server_call_is_running = false;
     if (!is_current) free_strings(strings, args.count);
-    return reply;
+    return argv.count == 3 && kw_text_is(name, "publish") ? count_subscribers(arena, argv.items[1], reply) : reply;
 }
 
 static struct kw_text check_memory(struct kw_arena *arena, int slot) {

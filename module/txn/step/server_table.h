@@ -73,6 +73,8 @@ struct kw_step_features {
     bool (*admit_call)(struct kw_text_list *argv);
     bool (*has_wait_queue)(struct kw_text key);
     bool (*owes_element)(struct kw_text key);
+    long long (*count_missing_subscribers)(struct kw_text channel); /* see kw_subscribers_count_missing() */
+    long long (*count_beyond_numsub)(struct kw_text channel);       /* NULL if the server has no subscribers */
 };
 
 /* Results are allocated from the arena. The functions that change something return false if they could not. */

@@ -64,16 +64,21 @@ static bool is_source(struct kw_undo_call *call) {
     return call->index == 0;
 }
 
-/* The node's count leaves out the subscribers of patterns. The proxy adds its own (lua/scripts/keyspace/publish.lua).
- */
+/* The script needs the count now, and no subscription can change before the step ends. */
 static struct kw_text postpone_message(struct kw_undo_call *call, unsigned flags KW_UNUSED) {
     struct kw_undo *undo = call->undo;
-    struct kw_text query = kw_undo_log_name_letter(call, 0) == 's' ? TEXT("SHARDNUMSUB") : TEXT("NUMSUB");
+    bool is_shard_channel = kw_undo_log_name_letter(call, 0) == 's';
+    struct kw_text query = is_shard_channel ? TEXT("SHARDNUMSUB") : TEXT("NUMSUB");
     kw_builder_strings(&undo->messages, call->argv);
     undo->bytes += call->argv.items[1].len + call->argv.items[2].len;
     struct kw_text reply = kw_undo_log_read(undo, LIST(TEXT("PUBSUB"), query, call->argv.items[1]));
     struct kw_text_list pair = kw_reply_elements(&undo->step->scratch, reply);
-    return pair.count == 2 ? pair.items[1] : TEXT(":0\r\n");
+    const struct kw_step_features *features = &undo->step->server->features;
+    long long count = pair.count == 2 ? kw_reply_head(pair.items[1]).integer : 0;
+    if (!is_shard_channel && features->count_beyond_numsub) count += features->count_beyond_numsub(call->argv.items[1]);
+    struct kw_builder counted = {.arena = &undo->step->scratch};
+    kw_builder_header(&counted, ':', count > 0 ? count : 0);
+    return kw_builder_contents(&counted);
 }
 
 /* ---- The table */

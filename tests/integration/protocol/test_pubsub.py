@@ -237,7 +237,7 @@ class Fanout(Base):
         other.kill()
         wait_until(lambda: counts(p) == expected(3, 1), what="the crashed proxy to stop counting")
 
-    def test_transaction_counts_at_least_its_own_proxy(self):
+    def test_transaction_counts_every_proxy_on_every_shard(self):
         other, p = self.start_proxy({"workers": 1}), self.client()
         keys = [self.cluster.key(i, "counter") for i in range(3)]
         for name, command in (("single", "SUBSCRIBE"), ("pair2", "SUBSCRIBE"), ("pair2", "SUBSCRIBE"), ("pa?r*", "PSUBSCRIBE")):
@@ -254,7 +254,7 @@ class Fanout(Base):
             replies = p.read_n(100)[4::5] + p.read_n(6)[-1:]
             self.assertEqual(replies, replies[:1] * 21)
             counts.append(replies[0])
-        self.assertEqual(sorted(counts), [[0, 0, 1], [0, 0, 1], [1, 0, 4]])  # only the channels' shard knows the other proxy
+        self.assertEqual(counts, [[1, 0, 4]] * 3)
 
         # The transaction runs while the channel's shard is frozen, and its reply does not wait for 'request-timeout'.
         frozen, gone = self.cluster.owner(0), self.client()
@@ -265,7 +265,7 @@ class Fanout(Base):
             gone.cmd("EXEC")
             wait_until(lambda: self.client()("GET", keys[2]) == b"1", what="the transaction")
             gone.close()
-            self.assertEqual(p("EXEC"), [2, 1])
+            self.assertEqual(p("EXEC"), [2, 4])
         finally:
             frozen.thaw()
 
@@ -596,7 +596,7 @@ class SpreadNotifications(Spread, Notifications):
 
 class SpreadFanout(Spread, Base):
     test_counts_cover_all_proxies = Fanout.test_counts_cover_all_proxies
-    test_transaction_counts_at_least_its_own_proxy = Fanout.test_transaction_counts_at_least_its_own_proxy
+    test_transaction_counts_every_proxy_on_every_shard = Fanout.test_transaction_counts_every_proxy_on_every_shard
     test_publish_is_ordered_after_earlier_write = Fanout.test_publish_is_ordered_after_earlier_write
     test_pipelined_subscribe_publish = Fanout.test_pipelined_subscribe_publish
     test_churn = Fanout.test_churn

@@ -43,6 +43,8 @@ static struct {
     } probe;                     /* what the leader has last read */
     uint64_t known_epoch, known; /* what a proxy has seen confirmed */
     size_t safe;                 /* no failover loses the stream before this position */
+    uint64_t limit;              /* see struct kw_seal_node */
+    size_t delivered;            /* the length of the stream when that was set */
 } sim;
 static size_t clean_reads, dirty_reads;
 
@@ -86,6 +88,7 @@ static struct kw_seal_scopes view_of(const struct scopes *scopes) {
 
 static struct kw_seal_node describe_node(void) {
     struct kw_seal_node node = {.role = sim.role, .now_ms = sim.now_ms, .covered_ms = sim.covered_ms};
+    node.limit = sim.limit;
     for (unsigned i = 0; i < REPLICAS; i++) {
         if (sim.replicas[i].is_member) node.members[node.member_count++] = i + 1;
     }
@@ -99,6 +102,7 @@ static void update_safe(void) {
         size_t reached = at->position > at->owed ? at->position : at->owed;
         if (at->is_member && reached < safe) safe = reached;
     }
+    if (sim.limit && sim.delivered < safe) safe = sim.delivered;
     if (safe > sim.safe) sim.safe = safe;
 }
 
@@ -127,6 +131,7 @@ static void start_epoch(void) {
     memset(sim.numbers, 0, sizeof(sim.numbers));
     sim.length = 1;
     sim.safe = 0;
+    sim.limit = 0;
     for (unsigned key = 0; key < KEYS; key++) sim.written[key] = 1;
     for (unsigned i = 0; i < REPLICAS; i++) sim.replicas[i] = (struct replica){.is_member = below(2)};
 }
@@ -210,11 +215,18 @@ static void change_role(void) {
     for (unsigned i = 0; i < REPLICAS; i++) sim.replicas[i].is_member &= sim.role != KW_SEAL_UNLEASED;
 }
 
+/* Publishes a message, or delivers some or all of those on their way. What follows one is unsafe until then. */
+static void move_messages(void) {
+    sim.limit = sim.limit && below(2) ? 0 : rule.last;
+    sim.delivered = sim.length;
+}
+
 static void take_step(void) {
     struct scopes *batch = &sim.batches[below(LINKS)];
     unsigned index = below(REPLICAS);
     struct replica *replica = &sim.replicas[index];
-    switch (below(20)) {
+    switch (below(21)) {
+    case 20: move_messages(); break;
     case 0: sim.now_ms += below(3); break;
     case 1: (void)close_batch(batch); break;
     case 2: change_set(replica); break;
@@ -243,6 +255,7 @@ static void take_step(void) {
 /* Once the batches have ended and the members have reported a later seal, nothing is dirty. */
 static void check_progress(void) {
     sim.role = KW_SEAL_LEASED;
+    sim.limit = 0;
     for (unsigned i = 0; i < LINKS; i++) (void)close_batch(&sim.batches[i]);
     const struct kw_seal_node node = describe_node();
     const struct scopes reads = random_scopes();
