@@ -31,6 +31,7 @@
 #include "module/marks/seal_replica.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/slot_copies.h"
+#include "module/proxies/library_stamp.h"
 #include "module/proxies/rejoin_grace.h"
 #include "module/proxies/seals.h"
 #include "module/proxies/subscribers.h"
@@ -278,6 +279,7 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.created", kw_creation_log_command, "deny-script allow-busy"},
         {"kw.parts", kw_slot_copies_command, "write admin no-slowlog"},
         {"kw.import", kw_migrate_ticket_command, "fast may-replicate"},
+        {"kw.libraries", kw_library_stamp_command, "fast deny-script no-monitor"},
         {"kw.families", kw_module_families_command, "fast deny-script"},
         {"kw.hides", kw_module_families_hides_command, "fast no-auth no-monitor"},
         {"kw.move", kw_family_move_command, "write admin deny-script no-slowlog"},

@@ -40,6 +40,7 @@
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
 #include "module/proxies/broadcasts.h"
+#include "module/proxies/library_stamp.h"
 #include "module/proxies/rejoin_grace.h"
 #include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
@@ -150,6 +151,7 @@ static void start_term(void) {
     kw_stable_slots_forget();
     forget_copies();
     kw_module_families_are_stale = true;
+    kw_library_stamp_invalidate();
     kw_identity_invalidate();
 }
 

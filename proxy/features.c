@@ -25,6 +25,7 @@
 #include "proxy/scripting/registry.h"
 #include "proxy/scripting/rewrite.h"
 #include "proxy/scripting/scripting.h"
+#include "proxy/scripting/waiters.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/blocking/wait.h"
 #include "proxy/txn/cross_slot.h"
@@ -77,7 +78,7 @@ static void topology_changed(struct kw_worker *worker) {
 
 static void closing(struct kw_session *session) {
     kw_lock_relay_on_disconnect(session);
-    kw_scripting_registry_cancel(session);
+    kw_scripting_waiters_cancel(session);
     kw_monitor_stop(session);
     kw_pubsub_leave(session);
     kw_tracking_stop(session);

@@ -177,6 +177,11 @@ static const struct fault_texts {
     [KW_FAULT_LOCK] =
         {"lock-without-ttl", "looks like a lock but has no TTL", "look like locks but have no TTL",
          "If the holder crashes, the lock is never released. Acquire locks with SET NX PX or LOCK ACQUIRE."},
+    [KW_FAULT_LIBRARY_STATE] = {"library-keeps-state", "is a function library that keeps state in a variable",
+                                "are function libraries that keep state in variables",
+                                "Each shard has its own value, and calls can reset it, so results can be wrong. Keep "
+                                "the value in a key. If it "
+                                "is only a cache, add the line '-- keyway:cache NAME' to the library."},
     [KW_FAULT_UNTESTED_SERVER] = {"untested-server", "runs a server release that Keyway is not tested with",
                                   "run server releases that Keyway is not tested with", KW_RELEASE_ADVICE},
     [KW_FAULT_SERVER_VERSION] = {"server-version", "runs an older server version than other nodes",

@@ -1,6 +1,6 @@
 /*
- * Checks slot coverage, replication, the balance of slots, keys and memory across the shards, and a sample of their
- * keys.
+ * Checks slot coverage, replication, the balance of slots, keys and memory across the shards, a sample of their
+ * keys, and their function libraries.
  */
 #include <string.h>
 #include <strings.h>
@@ -14,6 +14,8 @@
 #include "cli/inspect/memory.h"
 #include "cli/lib/format.h"
 #include "cluster/redis_reply.h"
+#include "lua/client_scripts/library_state.h"
+#include "lua/library/library.h"
 
 #define FIND_LARGE_KEYS "keyway-cli memory"
 
@@ -215,8 +217,36 @@ void kw_cli_doctor_shards_check_large_keys(struct kw_cli_doctor *doctor) {
     kw_cli_memory_deinit(&memory);
 }
 
+/* ---- Functions */
+
+static void check_library(struct kw_cli_doctor *doctor, const redisReply *library) {
+    const char *name = kw_redis_reply_map_string(library, "library_name");
+    const redisReply *code = kw_redis_reply_map_get(library, "library_code");
+    if (kw_library_is_internal(name) || !kw_redis_reply_is(code, REDIS_REPLY_STRING)) return;
+    struct kw_library_state state = kw_library_state_find((struct kw_arg){code->str, code->len});
+    if (!kw_library_state_exists(&state)) return;
+    int shown = state.variable.len < SHOWN_BYTES ? (int)state.variable.len : SHOWN_BYTES;
+    const char *detail = state.is_unknown
+                             ? "too complex to check"
+                             : KW_CLI_TEXT("line %u changes '%.*s'", state.line, shown, state.variable.data);
+    kw_cli_doctor_findings_add(doctor, KW_FAULT_LIBRARY_STATE, name, detail, NULL);
+}
+
+/* FUNCTION LOAD rejects such a library, but an upgrade, a restore and an import keep it. Any shard has them all. */
+static void check_libraries(struct kw_cli_doctor *doctor) {
+    bool is_listed = false;
+    for (unsigned i = 0; i < doctor->pool->shard_count && !is_listed; i++) {
+        struct kw_cli_pool_node *node = &doctor->pool->nodes[doctor->pool->primaries[i]];
+        redisReply *libraries = kw_cli_node_pool_command(node, "FUNCTION LIST WITHCODE");
+        is_listed = kw_redis_reply_is(libraries, REDIS_REPLY_ARRAY);
+        KW_REDIS_REPLY_FOREACH (library, libraries) check_library(doctor, library);
+        if (libraries != NULL) freeReplyObject(libraries);
+    }
+}
+
 void kw_cli_doctor_shards_check(struct kw_cli_doctor *doctor) {
     check_keys(doctor);
+    check_libraries(doctor);
     check_slots(doctor);
     for (unsigned i = 0; i < doctor->pool->shard_count; i++) check_replicas(doctor, i);
     for (enum load load = 0; load < LOADS; load++) check_balance(doctor, load);

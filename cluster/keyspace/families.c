@@ -82,6 +82,15 @@ enum kw_family_match kw_families_classify(const struct kw_families *families, co
     return kw_families_find(families, name, len, &index);
 }
 
+/* A learned pattern leaves a name with braces alone. */
+bool kw_families_may_retag(const struct kw_families *families, struct kw_arg prefix) {
+    for (size_t i = 0; families->patterns && i < families->patterns->count; i++) {
+        const struct kw_pattern *pattern = &families->patterns->list[i];
+        if (!(pattern->flags & KW_PATTERN_LEARNED) && kw_family_patterns_may_rename(pattern, prefix)) return true;
+    }
+    return false;
+}
+
 /* ---- Error messages and key listings. */
 
 void kw_families_append_error(const struct kw_families *families, const struct kw_arg *name, struct kw_str *out) {

@@ -126,6 +126,9 @@ enum kw_family_effect kw_families_effect(const struct kw_families *families);
 /* Returns the families as a one-line Lua table (borrowed), for lua/scripts/keyspace/families.lua. */
 const char *kw_families_lua(const struct kw_families *families);
 
+/* Returns true if a name that starts with `prefix`, which has a hash tag, may be stored with another one. */
+bool kw_families_may_retag(const struct kw_families *families, struct kw_arg prefix);
+
 /* Returns all patterns as base/family_patterns.h encodes them, borrowed. */
 struct kw_arg kw_families_encoded(const struct kw_families *families);
 

@@ -54,6 +54,18 @@ void kw_script_release(struct kw_script *script) {
     kw_free(script);
 }
 
+/*
+ * The parser cannot follow the keys through define() in lua/library/base.lua. But every built-in function uses only its
+ * declared keys, and all except one name each command in a literal.
+ */
+static void trust_built_in(struct kw_script *function) {
+    const unsigned open = (KW_SCRIPT_ANY_CALL & ~KW_SCRIPT_USE_AFTER_DELETE) & ~KW_SCRIPT_API;
+    if (strcmp(function->function, "kw_fenced") == 0) return;
+    function->facts.flags &= ~open;
+    memset(function->facts.queue_effects, KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS | KW_QUEUE_REMOVES,
+           KW_SCRIPT_POSITIONS_MAX);
+}
+
 /* The facts change when the proxy learns commands from a node. */
 const struct kw_script_facts *kw_script_get_facts(struct kw_script *script) {
     unsigned command_count = kw_command_count();
@@ -61,6 +73,7 @@ const struct kw_script_facts *kw_script_get_facts(struct kw_script *script) {
     KW_ASSERT(script->text.data);
     forget_facts(script);
     kw_script_facts_init(&script->facts, script->text, script->is_function);
+    if (script->is_built_in) trust_built_in(script);
     script->command_count = command_count;
     return &script->facts;
 }
@@ -99,6 +112,10 @@ void kw_script_cache_trim(struct kw_script_cache *cache) {
 }
 
 void kw_script_cache_set_functions(struct kw_script_cache *cache, struct kw_functions *functions) {
+    if (kw_functions_equal(cache->functions, functions)) {
+        kw_functions_free(functions);
+        return;
+    }
     kw_functions_free(cache->functions);
     cache->functions = functions;
     cache->functions_version++;
@@ -162,6 +179,10 @@ struct kw_script *kw_script_of_function(struct kw_script_cache *cache, struct kw
     if (script->version == cache->functions_version) return script;
     struct kw_arg code = kw_functions_code(cache->functions, &name);
     if (!code.data || !kw_arg_same(code, script->text)) set_text(cache, script, code);
+    kw_free(script->function);
+    script->function = code.data ? kw_strndup(kw_functions_name(cache->functions, &name).data, name.len) : NULL;
+    script->function_flags = kw_functions_flags(cache, &name);
+    script->is_built_in = code.data && kw_arg_equals(code, kw_lua_library);
     script->version = cache->functions_version;
     return script;
 }
@@ -281,6 +302,8 @@ struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw
     if (script->runtime_version != changes)
         (void)kw_script_registry_add(cache->registry, runtime->text.data, runtime->text.len, runtime->sha1);
     script->runtime_version = changes;
+    for (; script; script = script->origin[0] ? find_name(&cache->digests, script->origin, KW_SHA1_HEX) : NULL)
+        memcpy(script->hop_digest, runtime->sha1, KW_SHA1_HEX);
     return runtime;
 }
 

@@ -27,8 +27,11 @@ struct kw_script_registry;
 struct kw_script {
     struct kw_arg text; /* owned; a function has its library's. Its data is NULL while it is unknown. */
     bool is_function;
-    bool is_absent;          /* the metadata service did not have it when it was last fetched */
-    uint64_t fetch_after_us; /* it is not fetched again before then */
+    bool is_built_in;        /* a function whose library is exactly that of lua/library/library.h */
+    unsigned function_flags; /* enum kw_function_flag */
+    char *function;          /* owned; the registered name of the function that it is or runs, or NULL */
+    uint64_t fetch_after_us; /* after an error of the metadata service, it is not fetched again before then */
+    char hop_digest[KW_SHA1_HEX + 1]; /* of the last result of kw_script_runtime() for it or a variant, or empty */
     struct kw_script_profile profile;
     struct kw_script_stats stats;
     TAILQ_ENTRY(kw_script) link;
@@ -43,7 +46,6 @@ struct kw_script {
     char origin[KW_SHA1_HEX + 1]; /* empty unless it is a variant */
     unsigned client_flags;        /* with `has_client_flags`: see kw_script_client_flags() */
     bool has_client_flags;
-    char *function;               /* owned; the name of the function that it runs, or NULL */
     struct kw_txn_script runtime; /* its text is empty until it is first needed */
     uint64_t runtime_version;
     size_t bytes;
@@ -54,11 +56,11 @@ struct kw_script {
 struct kw_script_cache {
     struct kw_script_registry *registry; /* borrowed */
     TAILQ_HEAD(, kw_script) all;         /* a reference to each; least recently used first */
+    struct kw_functions *functions;      /* owned; NULL until they are listed */
+    uint64_t functions_version;          /* increases with each change of the libraries; 0 until they are listed */
 
     /* Private. */
     struct kw_table digests, texts, function_names;
-    struct kw_functions *functions; /* owned; NULL until they are listed */
-    uint64_t functions_version;
     size_t bytes;
 };
 

@@ -10,11 +10,9 @@
 #include "lua/client_scripts/script_facts.h"
 
 #include <string.h>
-#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "cluster/catalog/command.h"
-#include "cluster/node_error.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/client_scripts/token.h"
 #include "lua/scripts/embedded.h"
@@ -41,6 +39,7 @@ enum kind {
     NOTHING, /* nil, false, or no assignment so far */
     UNKNOWN,
     KEY,          /* an element of KEYS */
+    EXTENDED_KEY, /* the same, with or without a suffix */
     KEY_TABLE,    /* KEYS */
     KEY_ITERATOR, /* the results of ipairs(KEYS) */
     STRING,       /* a literal without escapes */
@@ -51,38 +50,26 @@ enum kind {
     REGISTER,     /* redis.register_function */
     TABLE_LIBRARY,
     CODEC, /* cjson or cmsgpack */
+    STRING_LIBRARY,
+    FORMAT, /* string.format */
     UNPACK,
     PAIRS,
     PURE, /* a function that returns one value, and neither changes nor keeps its arguments */
 };
 
-/*
- * A script can also return an error without naming the field `err`. It can decode one, or compute the field's name.
- * These say how a value could be such a table. Each allows less than the one before it.
- */
-enum shape {
-    ANY_SHAPE,    /* it may have been decoded, or be one of the following */
-    STORED_TABLE, /* a variable has held it, so the script may have added a field */
-    NEW_TABLE,    /* straight from a command, or from a constructor without computed names */
-    SCALAR,
-    NUMERIC,  /* or a boolean, so it cannot be the field's name either */
-    POSITIVE, /* a literal integer above zero, or nil. As a TTL, it cannot delete a key. */
-};
-
 struct value {
     enum kind kind;
-    enum shape shape;   /* UNKNOWN; or PURE, for its result */
+    bool is_positive;   /* UNKNOWN: a literal integer above zero, or nil. As a TTL, it cannot delete a key. */
     bool expands;       /* to any number of values of its kind, at the end of a list */
-    bool changes_table; /* table.insert or table.remove */
     unsigned function;  /* FUNCTION: its index in `variables` */
     struct kw_arg text; /* STRING */
     uint64_t literals;  /* COMMAND, or a STRING that names one: as in struct kw_script_call */
-    uint64_t excluded;  /* KEY: bit N is set if it is not KEYS[N + 1] */
+    uint64_t excluded;  /* KEY or EXTENDED_KEY: bit N is set if it is not KEYS[N + 1] */
 };
 
 /* A local variable. A function also has an entry, which its parameters follow. */
 struct variable {
-    struct value value; /* of a function: only the shape of its first result */
+    struct value value;
     unsigned parameter_count;
     bool escaped;
 };
@@ -97,7 +84,6 @@ struct target {
     const struct name *local; /* NULL unless it is a local variable */
     struct value table;       /* of a field; REDIS for a global, because Keyway's preambles may let it be replaced */
     bool is_replaced;         /* read-only on a server, but a variable or a plain table inside Keyway's wrappers */
-    bool may_be_err;          /* a field whose name is computed */
     size_t call;              /* if it is a command's call, its number, counted from 1 */
 };
 
@@ -106,10 +92,7 @@ struct parser {
     const char *text, *after_return;
     unsigned line;
     bool is_library, failed, changed;
-    bool deleted, jumps;           /* so far in this pass: a call that may delete a key; a loop or a function */
-    bool decodes, computes_fields; /* see enum shape */
-    enum shape reply;              /* of what the script, or any function of the library, returns */
-    unsigned function;             /* the innermost one, unless `level` is 0 */
+    bool deleted, jumps; /* so far in this pass: a call that may delete a key; a loop or a function */
     size_t steps;
     unsigned flags, depth, level;
     unsigned captures; /* counts the uses of upvalues that may lead to a key */
@@ -183,68 +166,34 @@ static uint64_t exclude_positions(const struct parser *p) {
     return is_integer && index >= 1 && index <= KW_SCRIPT_POSITIONS_MAX ? ~(UINT64_C(1) << (index - 1)) : 0;
 }
 
-/* ---- errors */
-
-/* Checks the expression that `scan` reads next, which is the text of an error. Only a leading literal can clear it. */
-static void check_error_text(struct parser *p, struct kw_lua_scan scan) {
-    struct kw_lua_token text = kw_lua_token_next_whole(&scan);
-    if (kw_lua_token_is(&text, "(")) text = kw_lua_token_next_whole(&scan);
-    struct kw_lua_token next = kw_lua_token_next_whole(&scan);
-    bool is_continued = kw_lua_token_is(&next, "..");
-    bool may_imitate = text.kind != KW_LUA_STRING || memchr(text.data, '\\', text.len);
-    may_imitate |= kw_starts_with(text.data, text.len, "-"); /* redis.error_reply() removes it */
-    for (const struct kw_node_error *row = kw_node_error_table; row->text && !may_imitate; row++) {
-        bool may_complete_it = is_continued && strncmp(text.data, row->text, text.len) == 0;
-        may_imitate = may_complete_it || kw_starts_with(text.data, text.len, row->text);
-    }
-    if (may_imitate) p->flags |= KW_SCRIPT_IMITATES_REJECTION;
-}
-
-/* Takes the name of a field. A script creates an error by setting `err`, or by calling `error_reply`. */
-static struct kw_arg take_field_name(struct parser *p) {
-    if (IS_AT(p, "error_reply")) check_error_text(p, p->scan);
-    struct kw_arg name = take_name(p);
-    if (kw_arg_equals(name, "err") && IS_AT(p, "=")) check_error_text(p, p->scan);
-    return name;
-}
-
-static enum shape shape_of(struct value value) {
-    switch (value.kind) {
-    case NOTHING: return POSITIVE;
-    case STRING:
-    case COMMAND: return SCALAR;
-    case UNKNOWN: return value.shape;
-    default: return ANY_SHAPE;
-    }
-}
-
-static struct value with_shape(enum shape shape) {
-    return (struct value){.kind = UNKNOWN, .shape = shape};
-}
-
-/* parse_string() checks the literals. */
-static bool may_compute_err(struct value name) {
-    return name.kind != STRING && shape_of(name) < NUMERIC;
-}
-
-static bool may_return_hidden_error(const struct parser *p) {
-    if (p->flags & KW_SCRIPT_GLOBALS) return true;
-    if (p->computes_fields) return p->reply <= STORED_TABLE;
-    return p->decodes && p->reply == ANY_SHAPE;
-}
-
 /* ---- values and variables */
+
+static bool is_positive(struct value value) {
+    return value.kind == NOTHING || (value.kind == UNKNOWN && value.is_positive);
+}
 
 /* Returns the unknown value that replaces it. */
 static struct value escape(struct parser *p, struct value value) {
     KW_ASSERT(value.kind != FUNCTION || value.function < p->variable_capacity);
     if (value.kind == KEY) p->flags |= KW_SCRIPT_READS_KEYS;
-    if (value.kind == KEY_TABLE || value.kind == KEY_ITERATOR) p->flags |= KW_SCRIPT_ANY_KEY;
+    if (value.kind == KEY_TABLE || value.kind == KEY_ITERATOR || value.kind == STRING_LIBRARY)
+        p->flags |= KW_SCRIPT_ANY_KEY;
     if (value.kind >= REDIS && value.kind <= CODEC) p->flags |= KW_SCRIPT_ANY_CALL;
-    if (value.kind == CODEC || value.kind == REDIS) p->decodes = true; /* the latter has error_reply() */
     if (value.kind == FUNCTION && !p->variables[value.function].escaped)
         p->changed = p->variables[value.function].escaped = true;
     return unknown;
+}
+
+static bool starts_with_key(struct value value) {
+    return value.kind == KEY || value.kind == EXTENDED_KEY;
+}
+
+/* Returns the result of appending to a value. That fails for nil and false, unless a metamethod handles them. */
+static struct value extend(struct parser *p, struct value value) {
+    (void)escape(p, value);
+    if (p->flags & KW_SCRIPT_METATABLES) return unknown;
+    if (starts_with_key(value)) return (struct value){.kind = EXTENDED_KEY, .excluded = value.excluded};
+    return value.kind == NOTHING ? nothing : unknown;
 }
 
 static struct value join_kinds(struct parser *p, struct value a, struct value b) {
@@ -254,6 +203,10 @@ static struct value join_kinds(struct parser *p, struct value a, struct value b)
     if (b.kind == NOTHING ||
         (a.kind == b.kind && a.function == b.function && a.literals == b.literals && kw_arg_same(a.text, b.text)))
         return a;
+    if (starts_with_key(a) && starts_with_key(b)) {
+        p->flags |= KW_SCRIPT_READS_KEYS;
+        return (struct value){.kind = EXTENDED_KEY, .excluded = a.excluded};
+    }
     if (a.literals && b.literals) return (struct value){.kind = COMMAND, .literals = a.literals | b.literals};
     escape(p, a);
     return escape(p, b);
@@ -261,7 +214,7 @@ static struct value join_kinds(struct parser *p, struct value a, struct value b)
 
 static struct value join(struct parser *p, struct value a, struct value b) {
     struct value value = join_kinds(p, a, b);
-    value.shape = MIN(shape_of(a), shape_of(b));
+    value.is_positive = is_positive(a) && is_positive(b);
     return value;
 }
 
@@ -270,16 +223,8 @@ static void store(struct parser *p, unsigned variable, struct value value) {
     struct value old = p->variables[variable].value;
     value = join(p, old, value);
     p->changed |= value.kind != old.kind || value.literals != old.literals || value.excluded != old.excluded;
-    if (value.shape == NEW_TABLE) value.shape = STORED_TABLE;
-    p->changed |= shape_of(value) != shape_of(old);
+    p->changed |= is_positive(value) != is_positive(old);
     p->variables[variable].value = value;
-}
-
-static void note_result(struct parser *p, enum shape shape) {
-    if (p->level == 0 || p->is_library) p->reply = MIN(p->reply, shape);
-    if (p->level == 0 || shape >= shape_of(p->variables[p->function].value)) return;
-    p->variables[p->function].value = with_shape(shape);
-    p->changed = true;
 }
 
 static unsigned add_variable(struct parser *p) {
@@ -308,13 +253,6 @@ static const struct name *find_local(struct parser *p, struct kw_arg name) {
     return NULL;
 }
 
-/* Returns true if the current token is inside a function, and names a variable of the library's top level. */
-static bool is_at_library_variable(struct parser *p) {
-    if (!p->is_library || p->level == 0 || p->token.kind != KW_LUA_NAME) return false;
-    const struct name *local = find_local(p, (struct kw_arg){p->token.data, p->token.len});
-    return local && local->level == 0;
-}
-
 /* Returns a field of a built-in table. The globals are those of NOTHING. */
 static struct value find_built_in(enum kind table, struct kw_arg name) {
     /* clang-format off */
@@ -326,12 +264,12 @@ static struct value find_built_in(enum kind table, struct kw_arg name) {
         {"tostring", NOTHING, PURE}, {"tonumber", NOTHING, PURE}, {"type", NOTHING, PURE},
         {"call", REDIS, CALL}, {"pcall", REDIS, CALL}, {"register_function", REDIS, REGISTER},
         {"unpack", TABLE_LIBRARY, UNPACK}, {"concat", TABLE_LIBRARY, PURE}, {"getn", TABLE_LIBRARY, PURE},
+        {"string", NOTHING, STRING_LIBRARY}, {"format", STRING_LIBRARY, FORMAT},
         {"encode", CODEC, PURE}, {"decode", CODEC, PURE}, {"pack", CODEC, PURE},
     };
     /* clang-format on */
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        if (rows[i].table != table || !kw_arg_equals(name, rows[i].name)) continue;
-        return (struct value){.kind = rows[i].kind, .shape = kw_arg_equals(name, "decode") ? ANY_SHAPE : SCALAR};
+        if (rows[i].table == table && kw_arg_equals(name, rows[i].name)) return (struct value){.kind = rows[i].kind};
     }
     return unknown;
 }
@@ -342,11 +280,7 @@ static struct value read_field(struct parser *p, struct value table, struct valu
     if (table.kind == KEY_TABLE) return (struct value){.kind = KEY};
     if (key.kind != STRING || table.kind == KEY) return escape(p, table);
     struct value field = find_built_in(table.kind, key.text);
-    field.changes_table =
-        table.kind == TABLE_LIBRARY && (kw_arg_equals(key.text, "insert") || kw_arg_equals(key.text, "remove"));
-    p->decodes |= table.kind == CODEC && !kw_arg_equals(key.text, "encode") && !kw_arg_equals(key.text, "pack");
     if (table.kind != REDIS || kw_arg_equals(key.text, "call")) return field;
-    p->decodes |= kw_arg_equals(key.text, "setresp"); /* in RESP3, a reply can contain a table of a hash's fields */
     struct kw_lua_token name = {KW_LUA_NAME, key.text.data, key.text.len};
     bool is_known = field.kind != UNKNOWN || kw_lua_token_is_one_of(&name, kw_script_harmless_fields);
     p->flags |= KW_SCRIPT_API | (field.kind == CALL ? KW_SCRIPT_CATCHES : 0) | (is_known ? 0 : KW_SCRIPT_UNKNOWN_API);
@@ -358,16 +292,13 @@ static struct value parse_variable(struct parser *p, struct target *target) {
     /* The names that scripts/acl_shadows.lua, scripts/keyspace/globals.lua and scripts/txn/redis_api.lua declare. */
     bool is_replaced = IS_AT(p, "redis", "server", "KEYS", "ARGV", "pcall", "xpcall", "math", "coroutine", "_G", "load",
                              "loadstring", "getfenv", "setfenv");
-    if (IS_AT(p, "rawset")) p->computes_fields = true;
-    if (IS_AT(p, "setmetatable", "getmetatable"))
-        p->flags |= KW_SCRIPT_IMITATES_REJECTION; /* operators can then return anything */
     struct kw_arg name = take_name(p);
     const struct name *local = find_local(p, name);
     *target = (struct target){.local = local, .table.kind = REDIS, .is_replaced = is_replaced && !local};
     if (!local && leads_to_globals) p->flags |= KW_SCRIPT_ANY_CALL | KW_SCRIPT_GLOBALS;
     if (!target->local) return find_built_in(NOTHING, name);
     struct value value = p->variables[target->local->variable].value;
-    bool leads_to_key = value.kind == KEY || value.kind == KEY_TABLE || value.kind == FUNCTION;
+    bool leads_to_key = starts_with_key(value) || value.kind == KEY_TABLE || value.kind == FUNCTION;
     p->captures += leads_to_key && target->local->level < p->level;
     return value;
 }
@@ -390,7 +321,6 @@ static void protect(struct parser *p, const char *at, const char *text) {
 
 /* A library's upvalues last from one call to the next, which has other keys. */
 static void assign(struct parser *p, const struct target *target, struct value value) {
-    p->computes_fields |= target->may_be_err;
     if (!target->local) escape(p, target->table);
     if (!target->local || (p->is_library && target->local->level < p->level)) value = escape(p, value);
     if (target->local) store(p, target->local->variable, value);
@@ -408,9 +338,7 @@ static void push(struct parser *p, struct value value) {
 static struct value nth_value(const struct parser *p, unsigned first, unsigned nth) {
     if (first + nth < p->value_count) return p->values[first + nth];
     if (first >= p->value_count || !p->values[p->value_count - 1].expands) return nothing;
-    struct value further = p->values[p->value_count - 1];
-    further.shape = ANY_SHAPE;
-    return further;
+    return p->values[p->value_count - 1];
 }
 
 static void escape_list(struct parser *p, unsigned first) {
@@ -428,7 +356,7 @@ static bool deletes(const struct kw_command *cmd) {
 
 /* The command's name is at `first`. */
 static void note_key_use(struct parser *p, const struct kw_command *cmd, unsigned first, uint64_t positions) {
-    uint8_t effects = kw_queue_use_effects_in_script(cmd, shape_of(nth_value(p, first, 2)) == POSITIVE);
+    uint8_t effects = kw_queue_use_effects_in_script(cmd, is_positive(nth_value(p, first, 2)));
     p->facts->unused_keys &= ~positions;
     for (; positions; positions &= positions - 1, p->steps++)
         p->facts->queue_effects[__builtin_ctzll(positions)] |= effects;
@@ -447,7 +375,11 @@ static unsigned check_arguments(struct parser *p, const struct kw_command *cmd, 
         struct value value = nth_value(p, first, (unsigned)nth);
         bool is_key = has_keys && nth >= cmd->first_key && (cmd->last_key < 0 || nth <= cmd->last_key) &&
                       (nth - cmd->first_key) % cmd->key_step == 0;
-        if (is_key && value.kind != KEY && value.kind != NOTHING) flags |= KW_SCRIPT_ANY_KEY;
+        if (is_key && !starts_with_key(value) && value.kind != NOTHING) flags |= KW_SCRIPT_ANY_KEY;
+        if (is_key && value.kind == EXTENDED_KEY) {
+            flags |= KW_SCRIPT_EXTENDED_KEY;
+            p->facts->extended_keys |= ~value.excluded;
+        }
         if (is_key && value.kind == KEY) note_key_use(p, cmd, first, ~value.excluded);
         if (!is_key && value.kind == KEY) flags |= KW_SCRIPT_READS_KEYS;
     }
@@ -506,9 +438,6 @@ static struct value call(struct parser *p, struct value callee, unsigned first) 
     KW_ASSERT(first <= p->value_count);
     struct value argument = nth_value(p, first, callee.kind == REGISTER);
     struct value result = {.kind = UNKNOWN, .expands = callee.kind != PURE && callee.kind != CALL};
-    if (callee.kind == CALL) result.shape = NEW_TABLE;
-    if (callee.kind == PURE) result.shape = callee.shape;
-    if (callee.kind == FUNCTION) result.shape = shape_of(p->variables[callee.function].value);
     bool reads_table = callee.kind == UNPACK || callee.kind == PAIRS;
     if (callee.kind == NOTHING || (reads_table && argument.kind == NOTHING)) {
         result = nothing;
@@ -522,6 +451,10 @@ static struct value call(struct parser *p, struct value callee, unsigned first) 
         push(p, (struct value){.kind = KEY_TABLE});
         push(p, unknown);
         call_function(p, argument.function, first);
+    } else if (callee.kind == FORMAT) {
+        bool copies_first = argument.kind == STRING && kw_starts_with(argument.text.data, argument.text.len, "%s");
+        result = copies_first ? extend(p, nth_value(p, first, 1)) : argument.kind == NOTHING ? nothing : unknown;
+        escape_list(p, first);
     } else if (callee.kind == PURE) {
         for (unsigned i = first; i < p->value_count; i++)
             if (p->values[i].kind == KEY || p->values[i].kind == KEY_TABLE) p->flags |= KW_SCRIPT_READS_KEYS;
@@ -557,8 +490,6 @@ static struct value parse_function(struct parser *p, bool is_method) {
     struct value argument = p->variables[function].escaped ? unknown : nothing;
     p->jumps = true;
     p->level++;
-    unsigned outer = p->function;
-    p->function = function;
     if (is_method) declare(p, kw_arg_of("self"), argument);
     expect(p, "(");
     while (p->token.kind == KW_LUA_NAME) {
@@ -571,7 +502,6 @@ static struct value parse_function(struct parser *p, bool is_method) {
     parse_block(p);
     expect(p, "end");
     p->name_count = scope;
-    p->function = outer;
     if (--p->level > 0 && p->is_library && p->variables[function].escaped && p->captures > captures)
         p->flags |= KW_SCRIPT_ANY_KEY;
     return (struct value){.kind = FUNCTION, .function = function};
@@ -579,21 +509,15 @@ static struct value parse_function(struct parser *p, bool is_method) {
 
 /* With `callback`, stores the field of that name there instead of letting it escape. */
 static struct value parse_table(struct parser *p, struct value *callback) {
-    enum shape shape = NEW_TABLE;
     expect(p, "{");
     while (!IS_AT(p, "}")) {
         bool is_callback = false;
         if (take(p, "[")) {
-            struct value name = parse_expression(p, false);
-            if (may_compute_err(name)) {
-                p->computes_fields = true;
-                shape = STORED_TABLE;
-            }
-            escape(p, name);
+            escape(p, parse_expression(p, false));
             expect(p, "]");
             expect(p, "=");
         } else if (is_before(p, KW_LUA_NAME, "=")) {
-            is_callback = kw_arg_equals(take_field_name(p), "callback") && callback;
+            is_callback = kw_arg_equals(take_name(p), "callback") && callback;
             advance(p);
         }
         struct value value = parse_expression(p, false);
@@ -604,14 +528,12 @@ static struct value parse_table(struct parser *p, struct value *callback) {
         if (!take(p, ",") && !take(p, ";")) break;
     }
     expect(p, "}");
-    return with_shape(shape);
+    return unknown;
 }
 
 static struct value parse_string(struct parser *p) {
     struct value value = {.kind = STRING, .text = {p->token.data, p->token.len}};
     advance(p);
-    if (kw_arg_equals(value.text, "err") || kw_arg_equals(value.text, "error_reply"))
-        p->flags |= KW_SCRIPT_IMITATES_REJECTION; /* it can become the name of a field */
     for (size_t i = 0; i < value.text.len; i++) {
         if (strchr("\\\r\n", value.text.data[i])) return unknown; /* Lua changes these */
     }
@@ -633,7 +555,6 @@ static struct value parse_call(struct parser *p, struct value callee, struct tar
     unsigned first = p->value_count;
     target->call = callee.kind == CALL ? add_call(p) : 0;
     bool has_parentheses = take(p, "(");
-    if (callee.changes_table && is_at_library_variable(p)) p->flags |= KW_SCRIPT_KEEPS_STATE;
     /* No argument can be inserted into these forms. */
     if (target->call && (!has_parentheses || IS_AT(p, ")"))) p->flags |= KW_SCRIPT_COMPUTED_CALLS;
     if (IS_AT(p, "{") && (!has_parentheses || callee.kind == REGISTER)) {
@@ -664,12 +585,10 @@ static struct value parse_prefix(struct parser *p, struct target *target) {
     while (IS_AT(p, ".", "[", ":", "(", "{") || p->token.kind == KW_LUA_STRING) {
         *target = field_of(value);
         if (take(p, ".")) {
-            value = read_field(p, value, (struct value){.kind = STRING, .text = take_field_name(p)});
+            value = read_field(p, value, (struct value){.kind = STRING, .text = take_name(p)});
         } else if (take(p, "[")) {
             uint64_t excluded = value.kind == KEY_TABLE ? exclude_positions(p) : 0;
-            struct value name = parse_expression(p, false);
-            target->may_be_err = may_compute_err(name);
-            value = read_field(p, value, name);
+            value = read_field(p, value, parse_expression(p, false));
             value.excluded = excluded;
             expect(p, "]");
         } else if (take(p, ":")) {
@@ -690,24 +609,28 @@ static struct value parse_operand(struct parser *p) {
     if (take(p, "function")) return parse_function(p, false);
     if (take(p, "nil") || take(p, "false")) return nothing;
     if (p->token.kind != KW_LUA_NUMBER && !IS_AT(p, "true", "...")) return parse_prefix(p, &target);
-    struct value value = {.kind = UNKNOWN, .expands = IS_AT(p, "...")};
-    if (!value.expands) value.shape = is_at_positive_integer(p) ? POSITIVE : NUMERIC;
+    struct value value = {.kind = UNKNOWN, .expands = IS_AT(p, "..."), .is_positive = is_at_positive_integer(p)};
     advance(p);
     return value;
 }
 
-/* Parses operands with any operators but `and` and `or`. Their precedence does not matter, as the result is unknown. */
+/*
+ * Parses operands with any operators but `and` and `or`. The result is unknown, unless it is `first .. rest`. Only the
+ * comparisons have a lower precedence than that.
+ */
 static struct value parse_operation(struct parser *p) {
-    enum shape shape = NUMERIC;
+    struct value result = unknown;
     for (bool is_first = true;; is_first = false) {
         bool is_measured = false, is_plain = is_first;
         for (; IS_AT(p, "not", "#", "-"); advance(p), is_plain = false) is_measured = !IS_AT(p, "-");
         struct value value = parse_operand(p);
-        bool continues = IS_AT(p, "..", "==", "~=", "+", "-", "*", "/", "%", "^", "<", "<=", ">", ">=");
+        bool compares = IS_AT(p, "==", "~=", "<", "<=", ">", ">=");
+        bool continues = compares || IS_AT(p, "..", "+", "-", "*", "/", "%", "^");
         if (is_plain && !continues) return value;
+        if (is_plain && IS_AT(p, "..")) result = extend(p, value);
+        if (compares) result = unknown;
         if (!is_measured || value.kind == KEY || IS_AT(p, "^")) escape(p, value); /* into a metamethod */
-        if (!continues) return with_shape(shape);
-        if (IS_AT(p, "..")) shape = SCALAR;
+        if (!continues) return result;
         advance(p);
     }
 }
@@ -736,12 +659,10 @@ static void parse_declaration(struct parser *p, bool is_loop) {
     do push(p, (struct value){.text = take_name(p)});
     while (take(p, ","));
     unsigned values = p->value_count;
-    bool counts = is_loop && IS_AT(p, "=");
     if (take(p, "=") || (is_loop && take(p, "in"))) parse_list(p, is_loop);
     enum kind iterator = nth_value(p, values, 0).kind;
     for (unsigned i = 0; i < values - first; i++) {
         struct value value = !is_loop ? nth_value(p, values, i) : iterator == NOTHING ? nothing : unknown;
-        if (counts) value.shape = NUMERIC;
         if (iterator == KEY_ITERATOR && i == 1) value.kind = KEY;
         declare(p, p->values[first + i].text, value);
     }
@@ -752,12 +673,10 @@ static void parse_declaration(struct parser *p, bool is_loop) {
 /* Parses a call, or the rest of an assignment from its nth target. Leaves the values on the stack. */
 static void parse_assignment(struct parser *p, unsigned first, unsigned nth, bool must_fail) {
     struct target target;
-    bool is_state = is_at_library_variable(p);
     (void)parse_prefix(p, &target);
     must_fail |= target.is_replaced;
     if (target.call) p->facts->calls[target.call - 1].is_statement = true;
     if (nth == 0 && !IS_AT(p, ",", "=")) return;
-    if (is_state) p->flags |= KW_SCRIPT_KEEPS_STATE;
     if (++p->depth > DEPTH_MAX) fail(p);
     if (take(p, ",")) {
         parse_assignment(p, first, nth + 1, must_fail);
@@ -836,7 +755,6 @@ static void parse_statement(struct parser *p) {
     } else if (take(p, "return")) {
         p->after_return = p->token.data;
         if (!is_at_end_of_block(p) && !IS_AT(p, ";")) parse_list(p, false);
-        note_result(p, shape_of(nth_value(p, first, 0)));
         escape_list(p, first);
     } else if (!take(p, "break") && !take(p, ";")) {
         parse_assignment(p, first, 0, false);
@@ -884,6 +802,9 @@ static unsigned scan_tokens(struct kw_script_facts *facts, struct kw_lua_scan sc
     } names[] = {
         {"getfenv", KW_SCRIPT_ENVIRONMENTS},
         {"setfenv", KW_SCRIPT_ENVIRONMENTS},
+        {"setmetatable", KW_SCRIPT_METATABLES},
+        {"getmetatable", KW_SCRIPT_METATABLES},
+        {"debug", KW_SCRIPT_METATABLES},
         {"server", KW_SCRIPT_SERVER},
         {"os", KW_SCRIPT_MEASURES},
         {"collectgarbage", KW_SCRIPT_MEASURES},
@@ -923,7 +844,6 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
     p->facts = facts;
     p->text = text.data;
     p->is_library = is_library;
-    p->reply = NUMERIC;
     p->flags = scan_tokens(facts, body);
     do {
         p->scan = body;
@@ -943,7 +863,6 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
     } while (p->changed && !p->failed);
     facts->flags = p->flags | (p->failed ? KW_SCRIPT_ANY_CALL | KW_SCRIPT_GLOBALS | KW_SCRIPT_UNPARSED : 0);
     if (facts->flags & (KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_UNKNOWN_API)) facts->unused_keys = 0;
-    if (p->failed || may_return_hidden_error(p)) facts->flags |= KW_SCRIPT_IMITATES_REJECTION;
     if (p->deleted && p->jumps) facts->flags |= KW_SCRIPT_USE_AFTER_DELETE;
     if (uses_reply_of_publish(facts)) facts->flags |= KW_SCRIPT_COUNTS_SUBSCRIBERS;
     if (memmem(text.data, text.len, "randomseed", strlen("randomseed"))) facts->flags |= KW_SCRIPT_RANDOMSEED;

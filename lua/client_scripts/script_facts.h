@@ -41,11 +41,11 @@ enum kw_script_flag {
     KW_SCRIPT_UNPARSED = 1 << 19,  /* the parser gave up, so the text may close blocks that it has not opened */
     KW_SCRIPT_SETS_MODE = 1 << 20, /* setresp or set_repl, which last until the outermost script ends */
     KW_SCRIPT_NAMES_TIME = 1 << 21,
-    KW_SCRIPT_IMITATES_REJECTION = 1 << 22, /* return an error that the proxy would take for a node's */
-    KW_SCRIPT_CALLS_UNROUTED = 1 << 23,     /* one of its calls has a `cmd` with KW_TRAIT_UNROUTED */
-    /* A function changes a variable of its library. This is only a hint, which misses changes through an alias. */
-    KW_SCRIPT_KEEPS_STATE = 1 << 24,
-    /* A string in the text is the name of a command that writes to a list or a stream. This is only a hint too. */
+    /* Access other undeclared keys than a declared one with something appended: see `extended_keys`. */
+    KW_SCRIPT_UNRELATED_KEYS = 1 << 22,
+    KW_SCRIPT_CALLS_UNROUTED = 1 << 23, /* one of its calls has a `cmd` with KW_TRAIT_UNROUTED */
+    KW_SCRIPT_METATABLES = 1 << 24,     /* change what an operator does */
+    /* A string in the text is the name of a command that writes to a list or a stream. This is only a hint. */
     KW_SCRIPT_NAMES_QUEUE_WRITE = 1 << 25,
     KW_SCRIPT_NAMES_FLUSH = 1 << 26,          /* likewise for FLUSHALL and FLUSHDB */
     KW_SCRIPT_NAMES_EVENTS_CHANNEL = 1 << 27, /* likewise for KW_EVENTS_CHANNEL */
@@ -54,7 +54,8 @@ enum kw_script_flag {
     KW_SCRIPT_MAY_BE_REFUSED_LATE = 1 << 29, /* that is not only its first call, so it can follow a write */
     KW_SCRIPT_MEASURES = 1 << 30,            /* the text has the name os, collectgarbage or gcinfo */
 
-    KW_SCRIPT_ANY_KEY = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_USE_AFTER_DELETE | KW_SCRIPT_READS_KEYS,
+    KW_SCRIPT_EXTENDED_KEY = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_USE_AFTER_DELETE | KW_SCRIPT_READS_KEYS,
+    KW_SCRIPT_ANY_KEY = KW_SCRIPT_EXTENDED_KEY | KW_SCRIPT_UNRELATED_KEYS,
     KW_SCRIPT_ANY_COMMAND = KW_SCRIPT_ANY_KEY | KW_SCRIPT_NODE_WIDE | KW_SCRIPT_COMPUTED_CALLS,
     KW_SCRIPT_ANY_CALL = KW_SCRIPT_ANY_COMMAND | KW_SCRIPT_HIDDEN_CALLS | KW_SCRIPT_API | KW_SCRIPT_UNKNOWN_API |
                          KW_SCRIPT_COUNTS_SUBSCRIBERS | KW_SCRIPT_CATCHES,
@@ -90,6 +91,8 @@ struct kw_script_facts {
     uint64_t called; /* the literals of all calls */
     /* Bit N is set if KEYS[N + 1] is never the key of a command. The script may still use it as a value. */
     uint64_t unused_keys;
+    /* Bit N is set if it may use a key that starts with KEYS[N + 1]. With all bits, that can be a later key too. */
+    uint64_t extended_keys;
     uint8_t queue_effects[KW_SCRIPT_POSITIONS_MAX]; /* see kw_script_facts_queue_use() */
     /* A command that it calls and that Keyway rejects for keeping state on the connection, or NULL. */
     const struct kw_command *stateful;

@@ -23,6 +23,3 @@ bool kw_library_is_runner(struct kw_arg name);
 
 /* Returns true for the names of all those libraries. Thread-safe. */
 bool kw_library_is_internal(const char *name);
-
-/* Returns true if the library defines this function, ignoring case as Redis does. Thread-safe. */
-bool kw_library_has(const struct kw_arg *name);

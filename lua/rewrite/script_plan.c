@@ -50,11 +50,9 @@ static bool allows_every_call(const struct kw_script_context *context, const str
     return true;
 }
 
-/* Returns true if the call needs no ACL preamble. A node's copy of a function may be newer than the proxy's. */
+/* Returns true if the call needs no ACL preamble. */
 static bool is_approved(const struct kw_script_context *context) {
-    if (!context->facts || context->is_function ||
-        context->facts->flags & (OPEN_CALLS | KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_UNKNOWN_API))
-        return false;
+    if (context->facts->flags & (OPEN_CALLS | KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_UNKNOWN_API)) return false;
     for (size_t i = 0; i < context->user->selector_count; i++)
         if (allows_every_call(context, &context->user->selectors[i])) return true;
     return false;
@@ -76,11 +74,11 @@ static bool renames_only_arguments(const struct kw_script_facts *facts, const st
 
 static enum kw_script_names choose_names(const struct kw_script_context *context, const struct kw_script_plan *plan) {
     const struct kw_families *families = context->ns->families;
-    if (!context->facts || context->is_function || !renames_only_arguments(context->facts, context->ns))
-        return KW_SCRIPT_NAMES_LUA;
+    if (context->is_built_in && !plan->checks_permissions) return KW_SCRIPT_NAMES_KEYS;
+    if (!renames_only_arguments(context->facts, context->ns)) return KW_SCRIPT_NAMES_LUA;
     if (plan->checks_permissions || plan->guards_node || plan->protects_globals) return KW_SCRIPT_NAMES_LUA;
     if (!(plan->flags & KW_SCRIPT_READS_KEYS)) return KW_SCRIPT_NAMES_KEYS;
-    if (plan->moved_keys) return KW_SCRIPT_NAMES_LUA;
+    if (plan->moved_keys || context->is_function) return KW_SCRIPT_NAMES_LUA;
     return context->has_module && (!families || kw_families_rule(families).data) ? KW_SCRIPT_NAMES_MODULE
                                                                                  : KW_SCRIPT_NAMES_LUA;
 }
@@ -104,7 +102,7 @@ static bool needs_names(const struct kw_script_context *context, unsigned flags)
     if (!(flags & KW_SCRIPT_UNDECLARED_KEYS) || context->is_built_in) return false;
     if (kw_families_effect(families) != KW_EFFECT_LEARNED) return kw_families_effect(families) == KW_EFFECT_ANY;
     /* The module renames the arguments, so only a script that may find a key's name in a reply must change. */
-    return context->facts && !renames_only_arguments(context->facts, context->ns);
+    return !renames_only_arguments(context->facts, context->ns);
 }
 
 /* ---- Slots */
@@ -119,6 +117,26 @@ static bool is_confined_by_tag(const struct kw_script_context *context) {
     const struct kw_families *families = context->ns && context->lacks_module ? context->ns->families : NULL;
     return first_key_has_tag(context) || (families && context->key_count > 0 && key->data &&
                                           kw_families_store(families, key->data, key->len, NULL) > key->len);
+}
+
+/* A family may add its own tag in front, and string.format() cuts a name at a NUL. */
+static bool has_fixed_slot(const struct kw_script_context *context, struct kw_arg key) {
+    if (!key.data || !kw_slot_has_tag(key.data, key.len) || memchr(key.data, '\0', key.len)) return false;
+    const struct kw_families *families = context->ns ? context->ns->families : NULL;
+    return !families || !kw_families_may_retag(families, key);
+}
+
+/* Returns true if each undeclared key starts with a declared one that has a hash tag, and so has the same tag. */
+static bool extends_tagged_keys(const struct kw_script_context *context) {
+    const struct kw_script_facts *facts = context->facts;
+    if (!facts->extended_keys || facts->flags & (KW_SCRIPT_UNRELATED_KEYS | KW_SCRIPT_UNKNOWN_API)) return false;
+    if (context->key_count == 0 || context->needs_keys) return false;
+    for (size_t i = 0; i < context->key_count; i++) {
+        bool is_extended =
+            i < KW_SCRIPT_POSITIONS_MAX ? facts->extended_keys >> i & 1 : facts->extended_keys == UINT64_MAX;
+        if (is_extended && !has_fixed_slot(context, context->args[i])) return false;
+    }
+    return true;
 }
 
 static bool spans_slots(const struct kw_script_context *context) {
@@ -142,7 +160,7 @@ static bool spans_slots(const struct kw_script_context *context) {
 
 /* A call whose keys share a slot gains nothing from moving them, and runs unchanged. */
 static uint64_t choose_moved_keys(const struct kw_script_context *context) {
-    if (!context->facts || context->is_built_in || context->needs_keys) return 0;
+    if (context->is_built_in || context->needs_keys) return 0;
     uint64_t movable = kw_script_movable_keys(context->facts, context->key_count);
     return movable && !is_single_slot(context) && spans_slots(context) ? movable : 0;
 }
@@ -171,7 +189,7 @@ static bool may_reach_other_database(const struct kw_script_context *context) {
 
 /* Only a hop can take back what the script has written before such a call. */
 static bool may_be_refused(const struct kw_script_context *context, unsigned flags) {
-    if (!context->facts || context->lacks_module || context->is_built_in) return false;
+    if (context->lacks_module || context->is_built_in) return false;
     if (flags & KW_SCRIPT_MAY_BE_REFUSED) return true;
     for (uint64_t rest = is_in_database_0(context) ? 0 : context->facts->called; rest; rest &= rest - 1)
         if (strcmp(first_command(context->facts, rest)->name, "flushall") == 0) return true;
@@ -182,9 +200,8 @@ static bool may_leave_slot(const struct kw_script_context *context, const struct
     /* A shard channel keeps its name, so its slot is not that of the database or of a declared key. */
     if (context->ns && may_call_spublish(context, plan->flags)) return true;
     if (may_be_refused(context, plan->flags)) return true;
-    if (!(plan->flags & KW_SCRIPT_UNDECLARED_KEYS) || is_single_slot(context) || context->is_built_in) return false;
-    /* A transaction fails such a call. If the script is not in the service, the node may have it from a recent EVAL. */
-    if (!context->facts) return context->may_exist && !context->lacks_module && !plan->is_replaced && !plan->names;
+    if (!(plan->flags & KW_SCRIPT_UNDECLARED_KEYS) || plan->stays_in_tags) return false;
+    if (is_single_slot(context) || context->is_built_in) return false;
     /* Without the module, a hash tag means what it does on Redis Cluster. */
     return !context->lacks_module || !is_confined_by_tag(context);
 }
@@ -197,17 +214,16 @@ static bool is_confined(const struct kw_script_context *context) {
 
 /* In a cross-slot transaction, the module rejects the stored names of other databases. Elsewhere, the guard must. */
 static bool needs_name_guard(const struct kw_script_context *context, unsigned flags) {
-    if (!context->facts || !(flags & KW_SCRIPT_UNDECLARED_KEYS) || context->is_built_in) return false;
+    if (!(flags & KW_SCRIPT_UNDECLARED_KEYS) || context->is_built_in) return false;
     if (!is_in_database_0(context) || !is_confined(context)) return false;
     return !context->is_function || !is_confined_by_tag(context) || may_reach_other_database(context);
 }
 
 /* ---- Replies */
 
-/* A function keeps running natively if it can, because it would lose its library's variables as a script. */
+/* A node has compiled a library, so that closes no block that it has not opened. */
 static bool can_rewrite(const struct kw_script_context *context, const struct kw_script_plan *plan) {
-    if (!context->facts || plan->flags & KW_SCRIPT_UNPARSED) return false;
-    return !context->is_function || plan->is_replaced || plan->names || plan->may_leave_slot;
+    return context->is_function || !(plan->flags & KW_SCRIPT_UNPARSED);
 }
 
 /* Only the channel's node has its subscribers. The keyspace preamble adds the proxy's counts by itself. */
@@ -218,13 +234,19 @@ static bool needs_subscriber_counts(const struct kw_script_context *context, con
     return may_publish && can_rewrite(context, plan);
 }
 
+/* A migration can turn a tracked call into a transaction's step, which runs only scripts. */
+static bool fits_runner(const struct kw_script_context *context, const struct kw_script_plan *plan) {
+    if (plan->is_replaced || plan->names > KW_SCRIPT_NAMES_KEYS || plan->may_leave_slot) return false;
+    return !context->needs_script && !(context->needs_keys && plan->flags & KW_SCRIPT_USE_AFTER_DELETE);
+}
+
 /*
  * A script increments a counter and returns "CLUSTERDOWN The cluster is down". Nothing in that reply shows that it has
  * run, so the proxy would resend it until it times out.
  */
 static void distinguish_errors(const struct kw_script_context *context, struct kw_script_plan *plan) {
-    bool may_imitate = !context->facts || plan->flags & KW_SCRIPT_IMITATES_REJECTION;
-    if (!may_imitate || context->is_built_in) return;
+    if (context->is_function && fits_runner(context, plan)) return; /* which marks them */
+    plan->is_replaced |= context->is_function;
     if (context->is_queued) return; /* the proxy does not inspect its result */
     if (!can_rewrite(context, plan)) {
         plan->needs_bundle = true;
@@ -242,15 +264,17 @@ static bool may_flush(const struct kw_script_context *context, const struct kw_s
 
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {
     const struct kw_script_facts *facts = context->facts;
-    struct kw_script_plan plan = {.flags = facts ? facts->flags : KW_SCRIPT_ANY_KEY};
+    if (!facts) return (struct kw_script_plan){.is_replaced = true}; /* a node's copy would run without any check */
+    struct kw_script_plan plan = {.flags = facts->flags};
     plan.guards_node = plan.flags & KW_SCRIPT_NODE_WIDE && !context->is_built_in && is_confined(context);
-    plan.guards_names = needs_name_guard(context, plan.flags);
+    plan.stays_in_tags = extends_tagged_keys(context) && !(plan.flags & KW_SCRIPT_NAMES_SPUBLISH);
+    plan.guards_names = !plan.stays_in_tags && needs_name_guard(context, plan.flags);
     plan.guards_node |= plan.guards_names;
     /* A function's globals are protected when it is turned into a script. */
-    plan.protects_globals = facts && facts->protection_count > 0 && !context->is_function;
+    plan.protects_globals = facts->protection_count > 0 && !context->is_function;
     plan.checks_permissions = context->user->restricts_scripts && !is_approved(context);
     plan.moved_keys = choose_moved_keys(context);
-    plan.is_replaced = context->user->restricts_scripts || plan.guards_node || plan.protects_globals || plan.moved_keys;
+    plan.is_replaced = plan.checks_permissions || plan.guards_node || plan.protects_globals || plan.moved_keys;
     if (context->ns && needs_names(context, plan.flags)) plan.names = choose_names(context, &plan);
     plan.may_leave_slot = may_leave_slot(context, &plan);
     plan.counts_subscribers = needs_subscriber_counts(context, &plan);

@@ -22,9 +22,9 @@ struct kw_script_context {
     bool is_function, is_built_in;
     bool crosses_slots; /* the function has the flag allow-cross-slot-keys */
     bool is_fenced;
-    bool is_queued;  /* inside a transaction */
-    bool needs_keys; /* even unused ones, because Redis 7.0 would track them all for the client */
-    bool may_exist;  /* without facts: the metadata service or the nodes could not be asked for the script */
+    bool is_queued;                /* inside a transaction */
+    bool needs_keys;               /* even unused ones, because Redis 7.0 would track them all for the client */
+    bool needs_script;             /* the function runner is unavailable, or cannot run this function */
     bool has_module, lacks_module; /* neither is set while that is unknown */
 };
 
@@ -48,8 +48,9 @@ struct kw_script_plan {
     bool marks_errors;       /* own_error.lua */
     /* Bit N is set if key N + 1 becomes an argument, so that it is neither locked nor routed by: unused_keys.lua. */
     uint64_t moved_keys;
+    bool stays_in_tags;  /* it has undeclared keys, but each has the hash tag of a declared one */
     bool may_leave_slot; /* it runs as a cross-slot transaction, even if its declared keys share a slot */
-    /* Its errors need a mark, but its text cannot change. Inside MULTI, only a node's rejection precedes the result. */
+    /* Its text cannot be wrapped, because the parser has given up. In MULTI, only a rejection precedes the result. */
     bool needs_bundle;
     bool may_flush; /* for the event history */
 };
@@ -61,12 +62,12 @@ static inline uint64_t kw_script_movable_keys(const struct kw_script_facts *fact
     return unused == all ? all - 1 : unused;
 }
 
-/* Returns true if the script's plan has only its flags, for any unrestricted user whose keys keep their names. */
+/* Returns true if the script only needs its errors marked, for any unrestricted user whose keys keep their names. */
 static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts, size_t key_count) {
-    const unsigned needs_plan = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_IMITATES_REJECTION | KW_SCRIPT_CALLS_UNROUTED |
-                                KW_SCRIPT_COUNTS_SUBSCRIBERS;
+    const unsigned needs_plan = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_CALLS_UNROUTED | KW_SCRIPT_COUNTS_SUBSCRIBERS;
     return !kw_script_movable_keys(facts, key_count) && !(facts->flags & needs_plan) && facts->protection_count == 0 &&
            !facts->stateful;
 }
 
+/* A function whose plan does not replace it runs in the function runner (lua/library/function_runner.h). */
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context);

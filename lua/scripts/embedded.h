@@ -21,8 +21,8 @@ struct kw_txn_script;
 #define KW_RUNNER_PREFIX "keyway_run_"
 
 extern const char kw_lua_library[], kw_lua_acl_preamble[], kw_lua_acl_shadows[], kw_lua_node_guard[], kw_lua_seed[],
-    kw_lua_own_error[], kw_lua_state_library[], kw_lua_subscriber_counts[], kw_lua_unused_keys[],
-    kw_lua_keyspace_module[], kw_lua_keyspace_preamble[], kw_lua_keyspace_sort_command[];
+    kw_lua_function_runner[], kw_lua_own_error[], kw_lua_state_library[], kw_lua_subscriber_counts[],
+    kw_lua_unused_keys[], kw_lua_keyspace_module[], kw_lua_keyspace_preamble[], kw_lua_keyspace_sort_command[];
 extern const char kw_lua_database_claims[], kw_lua_database_copy[], kw_lua_database_dbsize[], kw_lua_database_flushdb[],
     kw_lua_database_info[], kw_lua_database_keys[], kw_lua_database_randomkey[], kw_lua_database_scan[],
     kw_lua_database_sizes[];

@@ -1,16 +1,11 @@
--- Surrounds a script that may return the text of a node's rejection, and marks its error, so that the proxy does not send
--- the call again. The mark follows the error's code, which the node's statistics count. The proxy removes it.
+-- Surrounds a client's script, and marks the error that it returns. That error can have the text of a node's rejection,
+-- for which the proxy would send the call again.
 -- luacheck: ignore 212
 
-return (function(result)
-  if type(result) == 'table' and type(rawget(result, 'err')) == 'string' then
-    local code, message = string.match(result.err, '^(%u+)%f[%z ](.*)')
-    -- No rejection has a longer code.
-    if code and #code <= 16 then
-      result.err = code .. ' KW.RAN' .. message
-    end
-  end
-  return result
-end)((function(...)
+local result = (function(PROXY_PARAMETERS)
   PROXY_CODE()
-end)())
+end)()
+if type(result) == 'table' and rawget(result, 'err') then
+  --#include error_mark
+end
+return result

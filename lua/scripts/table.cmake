@@ -5,6 +5,7 @@ lua_script(VERBATIM ../library/library)
 
 lua_script(SECTIONS acl_preamble)
 lua_script(LINE acl_shadows)
+lua_script(COMPACT function_runner)
 lua_script(LINE node_guard)
 lua_script(LINE own_error)
 lua_script(LINE seed)

@@ -42,6 +42,7 @@
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/proxies/broadcasts.h"
+#include "module/proxies/library_stamp.h"
 #include "module/proxies/rejoin_grace.h"
 #include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
@@ -494,6 +495,7 @@ static enum verdict watch_libraries(struct kw_filter_request *r) {
     r->effects.runs_queued_function = r->kind == EXEC && may_have_queued_function;
     if (changes || r->effects.runs_queued_function) kw_module_families_are_stale = true;
     may_have_queued_function |= changes;
+    if (changes) kw_library_stamp_on_command(r->argv, r->argc);
     return PASS;
 }
 

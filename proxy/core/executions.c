@@ -22,6 +22,7 @@
 #include "cluster/txn/program/program.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
+#include "lua/library/function_runner.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -168,7 +169,11 @@ static struct kw_execution_id identify(struct origin *origin, const struct kw_ar
     *origin = (struct origin){.cmd = cmd};
     if (!cmd) return (struct kw_execution_id){0};
     bool is_script = kw_command_runs_script(cmd) && argc > 1;
-    origin->operation = hash_of(is_script ? full[1] : kw_arg_of(cmd->name));
+    /* A node logs the last argument only if there are few, and only its start. */
+    bool shows_call = is_script && argc < KW_EXECUTION_ARGS && full[argc - 1].len <= KW_EXECUTION_ARG_BYTES;
+    struct kw_arg function = shows_call ? kw_function_runner_parse(argv, argc).function : (struct kw_arg){0};
+    if (function.data) argv[1] = function;
+    origin->operation = hash_of(function.data ? function : is_script ? full[1] : kw_arg_of(cmd->name));
     if (is_script && cmd->traits & KW_TRAIT_SCRIPT_TEXT)
         read_title(argv[1], origin->title);
     else if (is_script)
@@ -250,8 +255,8 @@ static KW_NOINLINE struct kw_execution_id remember_commands(struct kw_worker *wo
         name_client_command(&origin, req);
         if (req->pipeline) copy_name(origin.user, kw_arg_of(kw_pipeline_client.user(req->pipeline)));
         remember(worker, &origin, req->plan.script, false);
-        if (!is_spread || !req->plan.script || !req->plan.script->runtime.text.len) continue;
-        origin.operation = hash_of(kw_arg_of(req->plan.script->runtime.sha1)); /* the script that its hops run */
+        if (!is_spread || !req->plan.script || !req->plan.script->hop_digest[0]) continue;
+        origin.operation = hash_of(kw_arg_of(req->plan.script->hop_digest)); /* the script that its hops run */
         remember(worker, &origin, req->plan.script, true);
     }
     return id;

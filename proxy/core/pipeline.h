@@ -44,7 +44,7 @@ struct kw_pipeline_cold {
     struct kw_str watched;          /* owned; the watched keys in RESP, unless watch_set has them */
     struct kw_outq *capture;        /* borrowed; captures the replies; see multi/non_atomic.h */
     bool cut_off;            /* `on-outage close` withholds the next reply, and closes it once `out` is written */
-    bool restricted_scripts; /* it has run scripts as a restricted user; see scripting/rewrite.h */
+    bool restricted_scripts; /* it has run rewritten scripts or functions; see scripting/rewrite.h */
 };
 
 struct kw_pipeline {

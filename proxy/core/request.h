@@ -66,7 +66,7 @@ enum kw_request_flag {
     KW_REQF_NAMES = 1 << 5,          /* its reply may contain key names: see request/reply/reply_names.h */
     KW_REQF_SCRIPT = 1 << 6,         /* runs a script or function, which may return any error */
     KW_REQF_EVALSHA = 1 << 7,        /* calls a script by digest, or is a transaction with scripts */
-    KW_REQF_FCALL = 1 << 8,          /* a transaction that calls functions */
+    KW_REQF_FCALL = 1 << 8,          /* calls the function runner, or is a transaction that may */
     KW_REQF_WRAPPED_SCRIPT = 1 << 9, /* calls a script inside the hop script, so it can become a transaction */
     KW_REQF_READS_TIME = 1 << 10,    /* its script may call TIME: see order/bundle.c */
     KW_REQF_SETS_SEED = 1 << 11,     /* its script may call math.randomseed: see upstream/script_seed.h */

@@ -87,7 +87,6 @@ struct kw_server {
     uint64_t client_id_base;               /* the first of this proxy's client IDs; see meta/state/proxy_record.h */
     _Atomic uint64_t next_client_id;       /* relative to `client_id_base` */
     _Atomic uint64_t rejected_connections; /* because of maxclients */
-    _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */
     _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_seed.h */
     _Atomic unsigned durable_recorded; /* the number for "durable" that the metadata service has stored; 0: none */
     _Atomic bool has_promised_in_sync; /* see kw_failover_policy_promises_in_sync() */

@@ -56,12 +56,15 @@ struct kw_request_pool {
 
 /* The state of scripting that the reply path and other features share. Pointers are owned. */
 struct kw_worker_scripts {
-    struct kw_scripting_registry *registry; /* always set; see scripting/registry.h */
-    struct kw_script_cache *cache;          /* always set */
-    unsigned writes;                        /* script bodies being written to the metadata service */
-    _Atomic unsigned long_scripts;          /* flags of those in flight; see upstream/long_scripts.h */
-    _Atomic unsigned long_running;          /* a bit for each enum kw_txn_script_state of its long-running scripts */
-    _Atomic bool kill_long_running;         /* any worker may set it */
+    struct kw_scripting_registry *registry;       /* always set; see scripting/registry.h */
+    struct kw_script_cache *cache;                /* always set */
+    struct kw_scripting_function_list *functions; /* always set; see scripting/function_list.h */
+    uint64_t runner_losses;   /* how often a node has lacked the function runner: see upstream/function_preload.h */
+    uint64_t runner_retry_us; /* until then, functions run as scripts, because a node has not loaded the runner */
+    unsigned writes;          /* script bodies being written to the metadata service */
+    _Atomic unsigned long_scripts;  /* flags of those in flight; see upstream/long_scripts.h */
+    _Atomic unsigned long_running;  /* a bit for each enum kw_txn_script_state of its long-running scripts */
+    _Atomic bool kill_long_running; /* any worker may set it */
 };
 
 /* Key renaming state that keyspace/ shares with the reply path. Pointers are owned, and NULL until needed. */

@@ -13,6 +13,7 @@
 #include "cluster/keyspace/name_rule.h"
 #include "cluster/slot.h"
 #include "lua/client_scripts/script.h"
+#include "lua/library/function_runner.h"
 #include "lua/registry/script_calls.h"
 #include "lua/registry/script_registry.h"
 #include "proxy/core/alert.h"
@@ -144,6 +145,18 @@ static void prepare_script_call(const struct kw_call *call, struct kw_request *r
     req->plan.script_sequence = kw_script_registry_sequence(worker->server->scripts);
 }
 
+static KW_NOINLINE void forward_function(const struct kw_call *call, struct kw_request *req) {
+    struct kw_session *session = call->session;
+    struct kw_worker *worker = session->worker;
+    if (!kw_client_command_is_kept(req)) keep_command(call, req);
+    req->plan.flags |= KW_REQF_FCALL;
+    kw_session_cold(session)->pipeline.restricted_scripts = true;
+    kw_str_clear(&worker->scratch);
+    kw_function_runner_append_call(worker->scripts.cache, call->variant, call->argv, call->argc, true,
+                                   &worker->scratch);
+    kw_dispatch_send(session, req, &worker->scratch);
+}
+
 static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     struct kw_session *session = call->session;
     const struct kw_command *cmd = call->cmd;
@@ -167,6 +180,10 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
             if (kw_name_rule(req->plan.cmd) == KW_NAMES_DATABASE && req->plan.slot >= 0)
                 req->plan.flags |= KW_REQF_MULTIKEY;
         }
+    }
+    if (KW_UNLIKELY(call->variant && call->variant->is_function)) {
+        forward_function(call, req);
+        return;
     }
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->plan.flags |= KW_REQF_RUN;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {

@@ -186,7 +186,7 @@ static void replace_head(struct kw_session *session) {
 /* Returns false if the request's frame can be resent as it is. */
 static bool must_map_again(const struct kw_request *req) {
     if (req->fence.kind == KW_FENCED_GATE_ONLY || req->attempt.is_streamed) return false;
-    if (is_cross_slot(req) || req->group) return true;
+    if (is_cross_slot(req) || req->group || req->plan.flags & KW_REQF_FCALL) return true;
     if (kw_request_is_watched_exec(req) && kw_watch_slot(req->pipeline) != req->plan.slot) return true;
     if (kw_request_is_watched_exec(req) && !req->replay.is_outdated) return false; /* only its watch was renewed */
     return (database_of(req) == 0 && req->plan.slot >= 0) || has_outdated_key(req);

@@ -12,6 +12,7 @@
 #include "cluster/keyspace/multi_rule.h"
 #include "cluster/keyspace/name_rule.h"
 #include "lua/client_scripts/script_facts.h"
+#include "lua/library/function_runner.h"
 #include "lua/registry/script_calls.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/acl/permission.h"
@@ -34,12 +35,14 @@
 #include "proxy/multi/non_atomic.h"
 #include "proxy/order/push.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/pubsub/publish_count.h"
 #include "proxy/request/durable/durable.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/reply/reply_names.h"
 #include "proxy/request/reply/reply_queue.h"
 #include "proxy/request/watch/watch.h"
+#include "proxy/scripting/function_list.h"
 #include "proxy/session/flush_event.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/transaction.h"
@@ -210,7 +213,8 @@ static void record_call(struct kw_transaction *txn, const struct kw_call *call, 
 /* Call before a command is added to the frames. `is_replaced` is true if they get another command instead. */
 static void keep_call(const struct kw_call *call, bool is_replaced) {
     struct kw_session *session = call->session;
-    bool is_rewritten = is_replaced || call->frame->original || kw_quirk_script_wrap_wanted(call->cmd);
+    bool is_rewritten = is_replaced || call->frame->original || kw_quirk_script_wrap_wanted(call->cmd) ||
+                        kw_name_rule(call->cmd) == KW_NAMES_FUNCTION;
     if (is_rewritten || session->pipeline.database || session->transaction->kept.bytes > 0)
         kw_intake_keep_client_frame(call->frame, session->worker, kw_transaction_keep_next(session));
 }
@@ -372,6 +376,10 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     bool fenced = kw_transaction_is_fenced(session);
     if (fenced && !add_token_checks(session)) return;
     if (txn->calls_scripts && !fenced) kw_script_calls_inline(worker->server->scripts, &txn->frames);
+    if (txn->calls_functions) {
+        kw_function_runner_convert(worker->scripts.cache, &txn->frames);
+        kw_session_cold(session)->pipeline.restricted_scripts = true;
+    }
     bool watches = kw_watch_is_active(&session->pipeline) && !txn->implicit;
     if (watches) kw_cross_slot_await_watched(session, &txn->frames);
     struct kw_request *req = kw_request_new(worker);
@@ -389,7 +397,7 @@ static void send_transaction(struct kw_session *session, const struct kw_command
         if (txn->sets_seed) req->plan.flags |= KW_REQF_SETS_SEED;
     }
     bool rewrites_reply = txn->non_atomic || (session->cold && session->pipeline.cold->restricted_scripts &&
-                                              (txn->calls_scripts || txn->has_script_source));
+                                              (txn->calls_scripts || txn->has_script_source || txn->calls_functions));
     if (rewrites_reply || fenced) req->plan.flags |= KW_REQF_NAMES; /* buffer the entire reply */
     if (txn->calls_functions) req->plan.flags |= KW_REQF_FCALL;
     if (txn->publishes) req->plan.flags |= KW_REQF_PUBLISH;
@@ -492,6 +500,19 @@ static void run_across_slots(struct kw_session *session, const struct kw_command
     if (may_join_batch && req && req != previous && req->order.txn) req->plan.flags |= KW_REQF_BATCHABLE;
 }
 
+/* Has the client's commands queued and run again (families/replay.h), so that their calls get the current libraries. */
+static void replay_later(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_request *req = kw_request_new(session->worker);
+    req->plan.cmd = cmd;
+    req->plan.flags |= KW_REQF_LOCAL;
+    req->plan.skipped_replies = session->transaction->count + 1;
+    req->start_us = kw_worker_now_us(session->worker);
+    kw_transaction_move_kept(session, req);
+    KW_ASSERT(kw_client_command_is_kept(req));
+    kw_request_enqueue(&session->pipeline, req);
+    kw_order_retry_plan_again(req);
+}
+
 static void run_queued(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_str reply = {0};
@@ -508,7 +529,9 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
     } else {
         if (session->permissions_changed) recheck_permissions(session);
         if (!session->is_replaying) report_queued(session);
-        if (kw_transaction_is_cross_slot(session) && !kw_transaction_is_fenced(session)) {
+        if (kw_scripting_function_list_outdates(session)) {
+            replay_later(session, cmd);
+        } else if (kw_transaction_is_cross_slot(session) && !kw_transaction_is_fenced(session)) {
             if (txn->has_script_source) {
                 kw_script_calls_register(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }

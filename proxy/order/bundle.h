@@ -8,8 +8,8 @@
  * so the node serves blocked clients between them. It rejects them as a lock does. A bundle uses MULTI instead:
  *
  * - If the node has no module, or one that is too old.
- * - For a function that can return the text of a rejection (`needs_multi`). A real rejection then fails the
- * transaction, and an error inside the reply to EXEC is the function's own.
+ * - For a script whose errors cannot be marked (`needs_multi`). A real rejection then fails the transaction, and an
+ *   error inside the reply to EXEC is the script's own.
  *
  * A script that must have its entire slot (KW_GUARD_WANTED) is always bundled, even alone. Its MULTI ends with a guard,
  * which is a command on a key that never exists. A migrating slot rejects the guard, and thus the transaction.
@@ -54,5 +54,5 @@ void kw_order_bundle_note_multi_sent(const struct kw_order_multi *multi);
  * own redirect. If the cause was a lock, pass no text.
  */
 void kw_order_bundle_resend_member(struct kw_request *req, const char *text, size_t len);
-/* Makes a function run without MULTI. A node above maxmemory queues nothing, but still runs one that only deletes. */
+/* Makes a script run without MULTI. A node above maxmemory queues nothing, but still runs one that only deletes. */
 void kw_order_bundle_drop_multi(struct kw_request *req);

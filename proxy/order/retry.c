@@ -37,7 +37,6 @@ static const struct {
     unsigned delay_us;
 } causes[KW_RETRY_CAUSES] = {
     [KW_RETRY_REPAIRED] = {.counts = true},
-    [KW_RETRY_REPAIRING] = {.delay_us = KW_ORDER_REPAIR_US},
     [KW_RETRY_ELSEWHERE] = {.routes_again = true},
     [KW_RETRY_INTERRUPTED] = {.delay_us = 50 * 1000},
 };

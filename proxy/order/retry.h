@@ -18,17 +18,13 @@ void kw_order_retry_after_loss(struct kw_request *req, bool was_sent);
 
 /* Why an attempt has ended with KW_OUTCOME_RETURNED. retry.c has the delay for each. */
 enum kw_order_retry_cause {
-    KW_RETRY_REPAIRED,    /* the node lacked a script or a fencing token, which the next attempt brings along */
-    KW_RETRY_REPAIRING,   /* it lacks a function, and is being compared with the other nodes */
-    KW_RETRY_AT_ONCE,     /* it is behind older blocked clients, has a stale cursor, or has found no memory */
-    KW_RETRY_ELSEWHERE,   /* its stream may have migrated, or it needs no slot and its node is stalled */
+    KW_RETRY_REPAIRED,  /* the node lacked a script, a function or a fencing token, which the next attempt brings along
+                         */
+    KW_RETRY_AT_ONCE,   /* it is behind older blocked clients, has a stale cursor, or has found no memory */
+    KW_RETRY_ELSEWHERE, /* its stream may have migrated, or it needs no slot and its node is stalled */
     KW_RETRY_INTERRUPTED, /* the proxy has unblocked it, so that its node can be replaced */
     KW_RETRY_CAUSES,
 };
-
-enum {
-    KW_ORDER_REPAIR_US = 1000 * 1000
-}; /* the delay of KW_RETRY_REPAIRING, unless kw_order_queue_retry_now() ends it */
 
 /* Parks such a request. The pass fails it instead of resending it if the table of outcomes says so. */
 void kw_order_retry_resend(struct kw_request *req, enum kw_order_retry_cause cause);

@@ -103,7 +103,7 @@ struct kw_order_entry {
     uint16_t tag_source;       /* where its keys get their hash tags, once push.c has needed to know */
     uint8_t aborts;            /* how many batches the command of this part has made abort: see batch.h */
     uint8_t guard : 2;         /* enum kw_order_guard */
-    bool needs_multi : 1;      /* only MULTI tells its function's errors from rejections: see bundle.h */
+    bool needs_multi : 1;      /* only MULTI tells its script's errors from rejections: see bundle.h */
     bool awaits_store : 1;     /* it is a push that the last pass has found behind a write that it must follow */
     bool is_clock_stopped : 1; /* its timeout is not running: see deadline.h */
     bool is_multikey : 1;      /* a node may reject it, but run a later request */

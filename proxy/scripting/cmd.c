@@ -4,7 +4,7 @@
  */
 #include <hiredis/hiredis.h>
 
-#include "base/alloc.h"
+#include "lua/client_scripts/script.h"
 #include "lua/registry/script_registry.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -15,48 +15,14 @@
 #include "proxy/txn/scheduler.h"
 #include "proxy/upstream/long_scripts.h"
 
-/* ---- SCRIPT EXISTS: 1 if every shard has the script, or if the proxy has it and can load it on demand. */
-
-struct known {
-    size_t count;
-    bool cached[];
-};
-
-static void finish_exists(struct kw_gathered *all) {
-    const struct known *known = all->context;
-    for (uint32_t i = 0; i < all->count; i++) {
-        if (kw_redis_reply_len(all->replies[i]) != known->count) return;
-    }
-    kw_str_resp_array(all->out, known->count);
-    for (size_t n = 0; n < known->count; n++) {
-        bool everywhere = !all->is_partial;
-        for (uint32_t i = 0; i < all->count; i++)
-            everywhere &= kw_redis_reply_int(kw_redis_reply_at(all->replies[i], n), 0) != 0;
-        kw_str_resp_int(all->out, everywhere || known->cached[n]);
-    }
-}
+/* ---- SCRIPT EXISTS: 1 if the proxy has the script. EVALSHA does not run one that only the nodes have. */
 
 void kw_scripting_cmd_exists(struct kw_command_call *call) {
-    struct kw_script_registry *scripts = call->session->worker->server->scripts;
-    size_t count = call->argc - 2;
-    struct known *known = kw_calloc(1, sizeof(*known) + count * sizeof(known->cached[0]));
-    known->count = count;
-    struct kw_str text = {0};
-    bool all_cached = true;
-    for (size_t n = 0; n < count; n++) {
-        kw_str_clear(&text);
-        const struct kw_arg *sha1 = &call->argv[n + 2];
-        known->cached[n] =
-            kw_script_registry_find(scripts, sha1->data, sha1->len, kw_script_registry_sequence(scripts), &text);
-        all_cached = all_cached && known->cached[n];
-    }
-    kw_str_deinit(&text);
-    if (all_cached) {
-        finish_exists(&(struct kw_gathered){.context = known, .out = call->out});
-        kw_free(known);
-    } else {
-        kw_gather(call, finish_exists,
-                  &(struct kw_broadcast_options){.needs_one = true, .context = known, .free_context = kw_free});
+    struct kw_script_cache *cache = call->session->worker->scripts.cache;
+    kw_str_resp_array(call->out, call->argc - 2);
+    for (size_t i = 2; i < call->argc; i++) {
+        struct kw_script *script = kw_script_of_digest(cache, call->argv[i]);
+        kw_str_resp_int(call->out, script && kw_script_is_loaded(cache, script));
     }
 }
 

@@ -8,6 +8,7 @@
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
+#include "lua/library/function_runner.h"
 #include "lua/library/library.h"
 #include "lua/library/reserved.h"
 #include "proxy/request/fan_out.h"
@@ -108,11 +109,11 @@ static bool is_idle(struct kw_arg reply) {
 }
 
 /* `old` points into `text`. */
-static void replace(struct kw_str *text, struct kw_arg old, const char *new) {
+static void replace(struct kw_str *text, struct kw_arg old, struct kw_arg new) {
     struct kw_str changed = {0};
     size_t start = (size_t)(old.data - text->data), end = start + old.len;
     kw_str_append(&changed, text->data, start);
-    kw_str_append_text(&changed, new);
+    kw_str_append(&changed, new.data, new.len);
     kw_str_append(&changed, text->data + end, text->len - end);
     kw_str_deinit(text);
     *text = changed;
@@ -125,7 +126,7 @@ static void set_count(struct kw_str *reply, const char *label, size_t count) {
     struct kw_str number = {0};
     kw_str_printf(&number, "%zu", count);
     const char *digits = found + strlen(label);
-    replace(reply, (struct kw_arg){digits, strspn(digits, "0123456789")}, number.data);
+    replace(reply, (struct kw_arg){digits, strspn(digits, "0123456789")}, kw_arg_of(number.data));
     kw_str_deinit(&number);
 }
 
@@ -152,13 +153,40 @@ static void list_libraries(struct kw_worker *worker KW_UNUSED, struct kw_request
     kw_str_deinit(&frame);
 }
 
+/* Appends a runner's `running_script` as the client has called it, or else a null. */
+static void describe_call(struct kw_arg running, struct kw_str *out) {
+    bool is_resp3 = running.data[0] == '%';
+    struct kw_resp_reader command = find_field(running, "command"), duration = find_field(running, "duration_ms");
+    size_t argc = kw_resp_take_array(&command);
+    struct kw_arg *argv = kw_calloc(argc + 1, sizeof(*argv));
+    for (size_t i = 0; i < argc; i++) argv[i] = kw_resp_take_string(&command);
+    struct kw_arg function = kw_function_runner_parse(argv, argc).function;
+    if (function.data) {
+        argv[1] = function;
+        kw_str_append_text(out, is_resp3 ? "%3\r\n" : "*6\r\n");
+        kw_str_resp_text(out, "name");
+        kw_str_resp_bulk(out, function.data, function.len);
+        kw_str_resp_text(out, "command");
+        kw_resp_command_argv(out, argv, argc - 1);
+        kw_str_resp_text(out, "duration_ms");
+        kw_str_resp_int(out, kw_resp_take_integer(&duration));
+    } else {
+        kw_str_append_text(out, is_resp3 ? "_\r\n" : "$-1\r\n");
+    }
+    kw_free(argv);
+}
+
 /* Returns true if a shard is busy, or has failed. It cannot list its libraries then. */
 static bool choose_shard(struct kw_request_group *group, struct kw_str *reply) {
     for (uint32_t i = 0; i < group->part_count; i++) {
         struct kw_arg own = copy_reply(group->parts[i], reply);
         if (is_idle(own)) continue;
         struct kw_arg running = find_running(own);
-        if (names_runner(running, "name")) replace(reply, running, own.data[0] == '%' ? "_\r\n" : "$-1\r\n");
+        if (!names_runner(running, "name")) return true;
+        struct kw_str call = {0};
+        describe_call(running, &call);
+        replace(reply, running, (struct kw_arg){call.data, call.len});
+        kw_str_deinit(&call);
         return true;
     }
     return false;

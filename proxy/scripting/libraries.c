@@ -10,19 +10,77 @@
 #include "proxy/scripting/libraries.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/args.h"
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
 #include "cluster/redis_reply.h"
+#include "lua/client_scripts/library_state.h"
 #include "lua/library/library.h"
 #include "lua/library/reserved.h"
+#include "proxy/core/worker.h"
 #include "proxy/dispatch/admission.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply/async.h"
+#include "proxy/request/reply/reply_queue.h"
+#include "proxy/scripting/function_list.h"
 #include "proxy/session/gather.h"
 #include "proxy/session/session.h"
+
+/* ---- Replies that wait for the lease */
+
+struct delayed_reply {
+    uv_timer_t timer;
+    struct kw_worker *worker;
+    struct kw_request *req; /* asynchronous */
+    struct kw_str text;     /* owned */
+};
+
+static void delayed_reply_free(uv_handle_t *timer) {
+    struct delayed_reply *reply = timer->data;
+    kw_str_deinit(&reply->text);
+    kw_free(reply);
+}
+
+static void on_lease_expired(uv_timer_t *timer) {
+    struct delayed_reply *reply = timer->data;
+    kw_async_end(reply->worker, reply->req);
+    reply->req->start_us += KW_FUNCTION_LEASE_US; /* the wait is no reason to log it as slow */
+    kw_request_reply_text(reply->worker, reply->req, reply->text.data, reply->text.len);
+    kw_reply_queue_complete(reply->worker, reply->req);
+    kw_worker_wake(reply->worker);
+    uv_close((uv_handle_t *)timer, delayed_reply_free);
+}
+
+/* Sends the request's reply once no proxy can use a list from before now. Returns false, for a merge to return. */
+static bool delay_reply(struct kw_worker *worker, struct kw_request *req) {
+    enum { MARGIN_MS = 3 }; /* for the timer's resolution, and for clocks that run at different rates */
+    struct delayed_reply *reply = kw_malloc(sizeof(*reply));
+    *reply = (struct delayed_reply){.worker = worker, .req = req};
+    kw_outq_append_to(&req->reply, 0, &reply->text);
+    kw_outq_clear(&req->reply, worker->pool);
+    kw_async_begin(worker, req);
+    uv_update_time(&worker->loop);
+    uv_timer_init(&worker->loop, &reply->timer);
+    reply->timer.data = reply;
+    uv_timer_start(&reply->timer, on_lease_expired, KW_FUNCTION_LEASE_US / 1000 + MARGIN_MS, 0);
+    return false;
+}
+
+static bool merge_change(struct kw_worker *worker, struct kw_request *parent) {
+    bool is_merged = kw_fan_out_merge_for(parent->plan.cmd, KW_SERVE_SHARDS)(worker, parent);
+    KW_ASSERT(is_merged);
+    return parent->reply_type == '-' || delay_reply(worker, parent);
+}
+
+static void broadcast_change(const struct kw_call *call, const struct kw_str *frame) {
+    struct kw_broadcast_options options = {.merge = merge_change};
+    kw_fan_out_broadcast(&call->session->pipeline, call->cmd, frame->data, frame->len, &options);
+}
+
+/* ---- FUNCTION FLUSH */
 
 struct flush {
     struct kw_async_steps steps;
@@ -100,7 +158,7 @@ static bool merge_step(struct kw_worker *worker, struct kw_request *parent) {
     if (is_full) flush->phase = DELETING_SINGLY;
     if (flush->phase == DELETING || (flush->phase == DELETING_SINGLY && flush->deleted == flush->names.argc)) {
         kw_request_reply_text(worker, parent, "+OK\r\n", 5);
-        return true;
+        return delay_reply(worker, parent);
     }
     if (flush->phase != DELETING_SINGLY)
         flush->phase = flush->phase == LISTING && flush->payload.len ? TRYING : DELETING;
@@ -124,6 +182,8 @@ static void start_flush(const struct kw_call *call, struct kw_str payload) {
     kw_str_deinit(&frame);
 }
 
+/* ---- Commands */
+
 static bool reject(const struct kw_call *call) {
     return kw_admission_fail(call->session, call->cmd,
                              "ERR The library and function names keyway_families, keyway_names, keyway_restore, "
@@ -141,10 +201,9 @@ static void restore(const struct kw_call *call) {
         start_flush(call, payload);
         return;
     } else {
-        struct kw_broadcast_options options = {.merge = kw_fan_out_merge_for(call->cmd, KW_SERVE_SHARDS)};
         kw_resp_command_start(&frame, call->argc - 3, "FUNCTION %.*s %.*s", KW_ARG(call->argv[1]), KW_ARG(payload));
         kw_resp_command_append_args(&frame, call->argv + 3, call->argc - 3);
-        kw_fan_out_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
+        broadcast_change(call, &frame);
     }
     kw_str_deinit(&frame);
     kw_str_deinit(&payload);
@@ -155,16 +214,63 @@ static bool is_valid_flush(const struct kw_call *call) {
     return kw_arg_is_option(&call->argv[2], "sync") || kw_arg_is_option(&call->argv[2], "async");
 }
 
+static void forward(const struct kw_call *call) {
+    struct kw_str frame = {0};
+    kw_resp_command_argv(&frame, call->argv, call->argc);
+    broadcast_change(call, &frame);
+    kw_str_deinit(&frame);
+}
+
+/* FUNCTION RESTORE does not check this, so that a backup or an import keeps every library. */
+static void reject_state(const struct kw_call *call, const struct kw_library_state *state) {
+    enum { NAME_MAX_BYTES = 100 };
+    struct kw_arg name = {state->variable.data, MIN(state->variable.len, NAME_MAX_BYTES)};
+    struct kw_str error = {0};
+    if (state->is_unknown) {
+        kw_str_append_text(&error, KW_LIBRARY_STATE_ERROR
+                           ": it is too complex to check whether its calls change its "
+                           "variables. Split it, or add the line '" KW_LIBRARY_STATE_CACHE_COMMENT " *' if no result "
+                           "depends on an earlier call's variables.");
+    } else {
+        kw_str_printf(
+            &error,
+            KW_LIBRARY_STATE_ERROR
+            ": line %u changes the variable '%.*s', which later calls can read. Each "
+            "shard has its own value, and calls can reset it. Keep the value in a key. If it is only a cache, "
+            "add the line '" KW_LIBRARY_STATE_CACHE_COMMENT " %.*s'.",
+            state->line, KW_ARG(name), KW_ARG(name));
+    }
+    (void)kw_admission_fail(call->session, call->cmd, error.data);
+    kw_str_deinit(&error);
+}
+
+static void load(const struct kw_call *call) {
+    struct kw_arg code = call->argv[call->argc - 1];
+    if (kw_library_reserved_matches_code(code)) {
+        (void)reject(call);
+        return;
+    }
+    struct kw_library_state state = kw_library_state_find(code);
+    if (kw_library_state_exists(&state))
+        reject_state(call, &state);
+    else
+        forward(call);
+}
+
 bool kw_scripting_libraries_try_run(const struct kw_call *call) {
     const char *name = call->cmd->name;
-    if (strcmp(name, "function|load") == 0)
-        return kw_library_reserved_matches_code(call->argv[call->argc - 1]) && reject(call);
-    if (strcmp(name, "function|delete") == 0) return kw_library_reserved_matches_name(call->argv[2]) && reject(call);
-    if (strcmp(name, "function|restore") == 0) {
+    if (strcmp(name, "function|load") == 0) {
+        load(call);
+    } else if (strcmp(name, "function|delete") == 0) {
+        if (kw_library_reserved_matches_name(call->argv[2])) return reject(call);
+        forward(call);
+    } else if (strcmp(name, "function|restore") == 0) {
         restore(call);
-        return true;
+    } else if (strcmp(name, "function|flush") == 0 && is_valid_flush(call)) {
+        start_flush(call, (struct kw_str){0});
+    } else {
+        return false;
     }
-    if (strcmp(name, "function|flush") != 0 || !is_valid_flush(call)) return false;
-    start_flush(call, (struct kw_str){0});
+    kw_scripting_function_list_note_change(call->session);
     return true;
 }

@@ -1,4 +1,7 @@
-/* Keeps FUNCTION LOAD, DELETE, FLUSH and RESTORE away from Keyway's own libraries (lua/library/library.h). */
+/*
+ * Runs FUNCTION LOAD, DELETE, FLUSH and RESTORE, and keeps them away from Keyway's own libraries
+ * (lua/library/library.h). The reply to a change waits for the lease in function_list.h.
+ */
 #pragma once
 
 #include "proxy/dispatch/dispatch.h"

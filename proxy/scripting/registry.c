@@ -1,6 +1,6 @@
 /*
- * Stores and fetches script source in the metadata service, and lists functions on the nodes. Any number of sessions
- * can wait for one query. Every query completes, because the client times out (meta/client/meta_client.h).
+ * Stores and fetches script source in the metadata service. Any number of sessions can wait for one query. Every query
+ * completes, because the client times out (meta/client/meta_client.h).
  *
  * A flush can overtake a store that is in flight. That script is deleted as soon as its write completes, and until then
  * this proxy does not acknowledge the flush (proxy/meta/sync.c).
@@ -10,25 +10,22 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/log.h"
 #include "base/resp/resp.h"
 #include "cluster/keyspace/name_rule.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/slot.h"
 #include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/script.h"
-#include "lua/library/library.h"
 #include "lua/registry/script_calls.h"
 #include "lua/registry/script_registry.h"
-#include "lua/scripts/embedded.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
 #include "proxy/dispatch/keyless.h"
-#include "proxy/keyspace/keyspace.h"
 #include "proxy/meta/service_call.h"
 #include "proxy/order/gate.h"
 #include "proxy/request/route/route.h"
+#include "proxy/scripting/function_list.h"
+#include "proxy/scripting/waiters.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
@@ -41,45 +38,33 @@ enum {
     STORE_MS = 1000,
     FLUSH_MS = 3000,
     REPORT_MS = 5000,
-    ABSENT_US = 100 * 1000, /* negative cache TTL for an unknown script */
-    DOWN_US = 1000 * 1000,  /* negative cache TTL after an error */
+    DOWN_US = 1000 * 1000, /* negative cache TTL after an error */
     REPORT_US = 30 * 1000 * 1000,
     REPORT_MAX = 1000,
     SHARED_MAX = 512 * 1024, /* largest script to store, in bytes */
-    EXISTS_MAX = 16,         /* maximum digests that one SCRIPT EXISTS looks up in the service */
+    EXISTS_MAX = 256,        /* maximum digests that one SCRIPT EXISTS looks up in the service */
     /*
      * Token bucket for stores. Some applications generate a new script for every EVAL, and each store is a Raft write.
      */
     STORES_BURST = 200,
     STORE_INTERVAL_US = 50 * 1000,
-    FUNCTIONS_US = 100 * 1000, /* TTL of the cached function list */
-    REFRESH_US = 80 * 1000,    /* a call that finds the list this old has it refreshed in the background */
-    CHANGING_US = 1000 * 1000, /* the cache is bypassed for this long after a local change */
 };
 
-enum query_kind { QUERY_FETCH, QUERY_STORE, QUERY_FLUSH, QUERY_FUNCTIONS, QUERY_ABANDONED };
+enum query_kind { QUERY_FETCH, QUERY_STORE, QUERY_FLUSH };
 
 struct kw_script_query {
     struct kw_script_query *next;
     struct kw_worker *worker;
-    struct kw_session *waiting; /* linked through cold->script_next */
+    struct kw_scripting_waiters waiters;
     enum query_kind kind;
     uint64_t generation; /* registry generation when the query was sent */
     char sha1[KW_SHA1_HEX + 1];
-    /* QUERY_FUNCTIONS tries the shard of `slot`, and then each shard in order, until one has the function `name`. */
-    struct kw_internal_call call;
-    struct kw_str name;      /* owned */
-    int slot;                /* of the call's first key, or -1 */
-    unsigned shard;          /* the next one to try */
-    uint64_t sent_us, pause; /* `pause` is from current_pause() */
 };
 
 struct kw_scripting_registry {
     struct kw_script_query *queries; /* owned list of the queries in flight */
     uint64_t store_bucket_us;        /* rate limit for storing the scripts of EVAL in the metadata service */
     uint64_t report_us;              /* when to report the scripts in use next */
-    uint64_t functions_us;           /* when the list of functions was requested */
-    uint64_t functions_pause;        /* current_pause() at that time */
     bool is_in_outage;               /* the last fetch has failed */
 };
 
@@ -114,28 +99,8 @@ static struct kw_script_query *find_query(const struct kw_worker *worker, enum q
 }
 
 static enum kw_script_readiness wait_for(struct kw_session *session, struct kw_script_query *query) {
-    struct kw_session_cold *cold = kw_session_cold(session);
-    KW_ASSERT(!cold->script_query);
-    cold->script_query = query;
-    cold->script_next = query->waiting;
-    query->waiting = session;
-    session->wait_script = true;
+    kw_scripting_waiters_add(&query->waiters, session);
     return KW_SCRIPT_WAITING;
-}
-
-/* Unless the query `is_done`, its waiters send another. If `error` (static) is set, their commands fail with it. */
-static void resume_waiters(struct kw_script_query *query, bool is_done, const char *error) {
-    /* This may run from a timer, so keep the loop from blocking until the next event. */
-    if (query->waiting) kw_worker_wake(query->worker);
-    while (query->waiting) {
-        struct kw_session *session = query->waiting;
-        query->waiting = session->cold->script_next;
-        session->cold->script_query = NULL;
-        session->cold->script_query_done = is_done;
-        session->cold->script_error = error;
-        session->wait_script = false;
-        kw_session_resume(session);
-    }
 }
 
 /* Frees the query and resumes its waiters. */
@@ -143,8 +108,7 @@ static void finish(struct kw_script_query *query, const char *error) {
     struct kw_script_query **at = &query->worker->scripts.registry->queries;
     while (*at != query) at = &(*at)->next;
     *at = query->next;
-    resume_waiters(query, true, error);
-    kw_str_deinit(&query->name);
+    kw_scripting_waiters_resume(&query->waiters, true, error);
     kw_free(query);
 }
 
@@ -184,6 +148,7 @@ static struct kw_script_query *store(struct kw_worker *worker, const char *sha1,
 
 void kw_scripting_registry_forget(struct kw_worker *worker, struct kw_arg text) {
     char sha1[KW_SHA1_HEX + 1];
+    text = kw_script_original(worker->scripts.cache, text, false);
     kw_digest_sha1_hex(text.data, text.len, sha1);
     bool was_shared = kw_script_registry_unregister(scripts_of(worker), text.data, text.len);
     if (kw_worker_leader(worker) && (was_shared || find_query(worker, QUERY_STORE, sha1))) remove_script(worker, sha1);
@@ -216,10 +181,9 @@ static bool on_fetched(void *ctx, const char *reply, size_t len) {
         char sha1[KW_SHA1_HEX + 1];
         kw_script_registry_add(scripts, text.data, text.len, sha1);
         kw_script_registry_set_shared(scripts, sha1, true);
-    } else {
+    } else if (reply[0] == '-') {
         struct kw_script *script = kw_script_of_digest(worker->scripts.cache, kw_arg_of(query->sha1));
-        script->is_absent = reply[0] != '-';
-        script->fetch_after_us = kw_worker_now_us(worker) + (script->is_absent ? ABSENT_US : DOWN_US);
+        script->fetch_after_us = kw_worker_now_us(worker) + DOWN_US;
     }
     finish(query, NULL);
     return true;
@@ -230,108 +194,6 @@ static struct kw_script_query *fetch(struct kw_worker *worker, const char *sha1)
     struct kw_script_query *same = find_query(worker, QUERY_FETCH, sha1);
     unsigned timeout_ms = worker->scripts.registry->is_in_outage ? FETCH_IN_OUTAGE_MS : FETCH_MS;
     return same ? same : send_query(worker, QUERY_FETCH, sha1, argv, KW_ARRAY_LEN(argv), timeout_ms, on_fetched);
-}
-
-/* ---- listing function libraries */
-
-/* Identifies the CLIENT PAUSE that is in effect by its deadline. Returns 0 if there is none. */
-static uint64_t current_pause(struct kw_worker *worker) {
-    uint64_t end_us = atomic_load(&worker->alert->pause_end_us);
-    return end_us > kw_worker_now_us(worker) ? end_us : 0;
-}
-
-static size_t count_keys(const struct kw_call *call) {
-    long long count;
-    return kw_arg_int(&call->argv[2], &count) && count > 0 && (size_t)count <= call->argc - 3 ? (size_t)count : 0;
-}
-
-/* Returns the slot of the call's first key, or -1. */
-static int first_slot(const struct kw_call *call) {
-    if (count_keys(call) == 0 || !call->argv[3].data) return -1;
-    struct kw_str stored = {0};
-    kw_namespace_append_stored(kw_namespace_get(call->session->pipeline.ns), &call->argv[3], &stored);
-    int slot = (int)kw_slot_of_key(stored.len ? stored.data : "", stored.len);
-    kw_str_deinit(&stored);
-    return slot;
-}
-
-static struct kw_node *owner_of(const struct kw_worker *worker, int slot) {
-    return slot < 0 ? NULL : kw_worker_owner(worker, (unsigned)slot);
-}
-
-/* Returns the node whose list the query is waiting for, or NULL. */
-static struct kw_node *queried_node(const struct kw_script_query *query) {
-    bool more;
-    if (query->shard == 0) return owner_of(query->worker, query->slot);
-    return kw_keyspace_scan_nth_shard(query->worker, query->shard - 1, &more);
-}
-
-/* Returns false if the node is NULL or unreachable. */
-static bool query_node(struct kw_script_query *query, struct kw_node *node) {
-    if (!node || node->failed || query->worker->stopping || kw_node_is_avoided(node)) return false;
-    struct kw_link *link = kw_link_pool_pick(node, KW_LINK_ADMIN, 0);
-    return link && kw_internal_request_call(link, &query->call, "FUNCTION LIST WITHCODE") == 0;
-}
-
-/* Returns false if no reachable shard is left. */
-static bool query_next_shard(struct kw_script_query *query) {
-    struct kw_node *node;
-    bool more;
-    while (!query->worker->stopping && (node = kw_keyspace_scan_nth_shard(query->worker, query->shard++, &more))) {
-        if (query_node(query, node)) return true;
-    }
-    return false;
-}
-
-static void on_listed(struct kw_internal_call *own, char *text, size_t len) {
-    struct kw_script_query *query = KW_CONTAINER_OF(own, struct kw_script_query, call);
-    struct kw_worker *worker = query->worker;
-    struct kw_functions *functions = text ? kw_functions_new(text, len) : NULL;
-    bool done = kw_functions_code(functions, &(struct kw_arg){query->name.data, query->name.len}).data ||
-                !query_next_shard(query);
-    kw_free(text);
-    if (done && functions && query->sent_us >= worker->scripts.registry->functions_us) {
-        kw_script_cache_set_functions(worker->scripts.cache, functions);
-        worker->scripts.registry->functions_us = query->sent_us;
-        worker->scripts.registry->functions_pause = query->pause;
-    } else {
-        kw_functions_free(functions);
-    }
-    if (done) finish(query, NULL);
-}
-
-/* Returns a query in flight that has started with the same shard, or NULL. */
-static struct kw_script_query *find_listing(const struct kw_worker *worker, int slot) {
-    for (struct kw_script_query *query = worker->scripts.registry->queries; query; query = query->next) {
-        if (query->kind == QUERY_FUNCTIONS && owner_of(worker, query->slot) == owner_of(worker, slot)) return query;
-    }
-    return NULL;
-}
-
-/*
- * Starts with the call's own shard. Otherwise, each slow command on one shard would delay the function calls of all
- * shards. Returns NULL if no shard is reachable.
- */
-static struct kw_script_query *list_functions(struct kw_worker *worker, const struct kw_arg *name, int slot) {
-    struct kw_script_query *query = add_query(worker, QUERY_FUNCTIONS, "");
-    query->call.on_reply = on_listed;
-    query->slot = slot;
-    query->sent_us = kw_worker_now_us(worker);
-    query->pause = current_pause(worker);
-    kw_str_append(&query->name, name->data, name->len);
-    if (query_node(query, owner_of(worker, slot)) || query_next_shard(query)) return query;
-    finish(query, NULL);
-    return NULL;
-}
-
-/* Stops waiting for the function lists of unresponsive shards. */
-static void abandon_stalled_queries(struct kw_worker *worker) {
-    for (struct kw_script_query *query = worker->scripts.registry->queries; query; query = query->next) {
-        struct kw_node *node = query->kind == QUERY_FUNCTIONS ? queried_node(query) : NULL;
-        if (!node || !kw_node_is_avoided(node)) continue;
-        query->kind = QUERY_ABANDONED;
-        resume_waiters(query, false, NULL);
-    }
 }
 
 /* ---- commands */
@@ -396,10 +258,20 @@ static enum kw_script_readiness prepare_exists(struct kw_session *session, const
 }
 
 /* Returns 0 if the count is invalid. */
+static size_t count_keys(const struct kw_call *call) {
+    long long count;
+    return kw_arg_int(&call->argv[2], &count) && count > 0 && (size_t)count <= call->argc - 3 ? (size_t)count : 0;
+}
+
+static bool needs_script(struct kw_worker *worker, const struct kw_script *function) {
+    return function->function_flags & (KW_FUNCTION_NO_CLUSTER | KW_FUNCTION_OTHER_FLAG) ||
+           kw_worker_now_us(worker) < worker->scripts.runner_retry_us;
+}
+
 static struct kw_script_plan plan_call(const struct kw_call *call, const struct kw_script *script,
                                        const struct kw_script_facts *facts) {
     const struct kw_session *session = call->session;
-    const struct kw_worker *worker = session->worker;
+    struct kw_worker *worker = session->worker;
     const struct kw_arg *argv = call->argv;
     bool is_function = script && script->is_function;
     return kw_script_plan(&(struct kw_script_context){
@@ -411,66 +283,15 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
         .arg_count = call->argc - 3,
         .database = session->user->limits_databases ? session->pipeline.database : 0,
         .is_function = is_function,
-        .is_built_in = is_function && kw_library_has(&argv[1]),
-        .crosses_slots = is_function && facts && facts->flags & KW_SCRIPT_UNDECLARED_KEYS &&
-                         kw_functions_has_flag(worker->scripts.cache, &argv[1], "allow-cross-slot-keys"),
+        .is_built_in = is_function && script->is_built_in,
+        .crosses_slots = is_function && script->function_flags & KW_FUNCTION_CROSSES_SLOTS,
         .is_fenced = kw_transaction_is_fenced(session),
         .is_queued = session->transaction != NULL,
         .needs_keys = session->pipeline.tracking,
-        .may_exist = is_function ? !worker->scripts.registry->functions_us
-                                 : script && !script->is_absent && worker->server->meta_sync,
+        .needs_script = is_function && needs_script(worker, script),
         .has_module = kw_key_locks_have_module(worker),
         .lacks_module = kw_key_locks_lack_module(worker),
     });
-}
-
-/*
- * Returns true if the call depends on the list of functions. A native call does too, because another proxy can replace
- * its library with one that must run as a script. Only a built-in function is known without the list.
- */
-static bool needs_functions(const struct kw_call *call, const struct kw_script_plan *plan) {
-    struct kw_session *session = call->session;
-    const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
-    if (!kw_library_has(&call->argv[1])) return true;
-    if (plan->is_replaced || plan->may_leave_slot || kw_transaction_is_fenced(session)) return true;
-    if (ns && kw_namespace_is_single_slot(ns)) return false;
-    struct kw_plan keys;
-    kw_planner_plan(session->worker->planner, call->cmd, call->argv, call->argc, &keys);
-    return session->transaction || keys.cross_slot;
-}
-
-/*
- * Returns true if the call must wait for a newer list of functions.
- *
- * A function's flags decide whether CLIENT PAUSE WRITE delays FCALL. FUNCTION LOAD is paused too, so only a list from
- * the same pause can be trusted for that. A transaction can outlast the pause, so its calls always count as writes.
- */
-static bool awaits_functions(struct kw_call *call, const struct kw_script_plan *plan, bool is_known) {
-    struct kw_session *session = call->session;
-    struct kw_worker *worker = session->worker;
-    const struct kw_scripting_registry *registry = worker->scripts.registry;
-    const struct kw_arg *name = &call->argv[1];
-    uint64_t pause = call->cmd->flags & KW_CMD_READONLY || session->transaction ? 0 : current_pause(worker);
-    bool is_from_pause = pause && pause == registry->functions_pause;
-    call->is_read_only_function = is_from_pause && kw_functions_has_flag(worker->scripts.cache, name, "no-writes");
-    if (was_queried(session)) return false;
-    if (!pause && !needs_functions(call, plan)) return false;
-
-    uint64_t age_us = kw_worker_now_us(worker) - registry->functions_us;
-    bool is_fresh = age_us < FUNCTIONS_US && (!pause || is_from_pause);
-    is_known = is_known && registry->functions_us > worker->server->functions_changed_us + CHANGING_US;
-    if (is_known && is_fresh) {
-        bool needs_refresh = age_us >= REFRESH_US && !find_query(worker, QUERY_FUNCTIONS, "");
-        if (needs_refresh) (void)list_functions(worker, name, first_slot(call));
-        return false;
-    }
-    if (kw_order_gate_awaits_earlier(&session->pipeline)) return true; /* FUNCTION LOAD may be in flight */
-    session->pipeline.lacks_shards = worker->routes.home_slot < 0 && !session->pipeline.awaited_shards;
-    if (kw_handler_awaits_shards(session)) return true;
-    int slot = first_slot(call);
-    struct kw_script_query *query = is_known ? find_listing(worker, slot) : NULL;
-    if (!query || (pause && query->pause != pause)) query = list_functions(worker, name, slot);
-    return query && wait_for(session, query) == KW_SCRIPT_WAITING;
 }
 
 /* A queued script is loaded at EXEC, since it may never run, or when a later command of its transaction calls it. */
@@ -488,12 +309,11 @@ static struct kw_script *take_digest(const struct kw_session *session, struct kw
     return script;
 }
 
-static struct kw_script *take_text(const struct kw_session *session, const struct kw_arg *argv, size_t argc) {
+static struct kw_script *take_text(const struct kw_session *session, struct kw_arg text) {
     struct kw_worker *worker = session->worker;
-    struct kw_script *script = kw_script_of_text(worker->scripts.cache, argv[1]);
+    struct kw_script *script = kw_script_of_text(worker->scripts.cache, text);
     if (session->transaction) note_queued(session->transaction, script);
-    if (!session->transaction && kw_script_calls_numkeys_is_valid(&argv[2], argc) &&
-        kw_script_load(worker->scripts.cache, script) && may_share(worker, &script->text) && take_store_token(worker))
+    if (!session->transaction && kw_script_load(worker->scripts.cache, script) && may_share(worker, &script->text) && take_store_token(worker))
         store(worker, script->name, &script->text);
     return script;
 }
@@ -542,7 +362,8 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
     struct kw_script_cache *cache = worker->scripts.cache;
     bool has_text = call->cmd->traits & KW_TRAIT_SCRIPT_TEXT, has_digest = call->cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
     KW_ASSERT(argv[1].data || !has_text);
-    struct kw_script *script = has_text       ? take_text(session, argv, argc)
+    if (key_count == 0 && !kw_script_calls_numkeys_is_valid(&argv[2], argc)) return KW_SCRIPT_READY; /* it cannot run */
+    struct kw_script *script = has_text       ? take_text(session, argv[1])
                                : has_digest   ? take_digest(session, argv[1])
                                : argv[1].data ? kw_script_of_function(cache, argv[1])
                                               : NULL;
@@ -552,12 +373,16 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
     if (KW_LIKELY(is_plain && kw_script_needs_no_plan(facts, key_count))) {
         call->script = call->variant = script;
         call->plan.flags = facts->flags;
+        call->plan.is_replaced = call->plan.marks_errors = !session->transaction;
         return KW_SCRIPT_READY;
     }
     if (has_digest && !is_known && needs_fetch(worker, script) && !was_queried(session))
         return wait_for(session, fetch(worker, script->name));
+    if (script && script->is_function) {
+        enum kw_script_readiness readiness = kw_scripting_function_list_await(call, is_known);
+        if (readiness != KW_SCRIPT_READY) return readiness;
+    }
     struct kw_script_plan plan = plan_call(call, script, facts);
-    if (script && script->is_function && awaits_functions(call, &plan, is_known)) return KW_SCRIPT_WAITING;
     if (facts && rejects_commands(session, facts)) return KW_SCRIPT_REJECTED;
     if (is_known && plan.flags & KW_SCRIPT_UNDECLARED_KEYS && kw_cross_slot_awaits_probe(session))
         return KW_SCRIPT_WAITING;
@@ -567,33 +392,9 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
     return KW_SCRIPT_READY;
 }
 
-/* A variable can be a harmless cache, so the library is not rejected. */
-static void warn_about_state(struct kw_arg library) {
-    enum { FIRST_LINE_MAX = 100 };
-    static struct kw_log_limit limit;
-    struct kw_script_facts facts;
-    if (kw_arg_equals(library, kw_lua_library)) return; /* the built-in one fills its tables only while it loads */
-    kw_script_facts_init(&facts, library, true);
-    if (facts.flags & KW_SCRIPT_KEEPS_STATE) {
-        struct kw_arg first_line = kw_arg_cut(&library, '\n');
-        if (first_line.len > FIRST_LINE_MAX) first_line.len = FIRST_LINE_MAX;
-        kw_log_limited(
-            &limit, KW_LOG_WARNING,
-            "The function library '%.*s' changes its own variables. Each shard has separate values, and many "
-            "calls reset them, so a counter or flag there gives wrong results. Keep such state in keys. See "
-            "docs/develop/scripts.md.",
-            KW_ARG(first_line));
-    }
-    kw_script_facts_deinit(&facts);
-}
-
 /* Handles SCRIPT, FUNCTION and other commands that scripts cannot call. */
 static enum kw_script_readiness prepare_subcommand(struct kw_session *session, const struct kw_command *cmd,
                                                    const struct kw_arg *argv, size_t argc) {
-    if (cmd->parent && cmd->flags & KW_CMD_WRITE) { /* FUNCTION LOAD, DELETE and similar */
-        session->worker->server->functions_changed_us = kw_worker_now_us(session->worker);
-    }
-    if (strcmp(cmd->name, "function|load") == 0 && argv[argc - 1].data) warn_about_state(argv[argc - 1]);
     if (cmd->traits & KW_TRAIT_SCRIPT_LOAD && argc == 3) return prepare_load(session, &argv[2]);
     if (kw_script_calls_is_flush(cmd, argv, argc)) return prepare_flush(session);
     if (cmd->serving->handler == KW_HANDLER_script_exists) return prepare_exists(session, argv + 2, argc - 2);
@@ -611,17 +412,11 @@ enum kw_script_readiness kw_scripting_registry_prepare(struct kw_call *call) {
 }
 
 void kw_scripting_registry_reset(struct kw_session *session) {
-    if (session->cold) session->cold->script_query_done = false;
-    session->pipeline.awaited_shards = false;
-}
-
-void kw_scripting_registry_cancel(struct kw_session *session) {
     struct kw_session_cold *cold = session->cold;
-    if (!cold || !cold->script_query) return;
-    struct kw_session **at = &cold->script_query->waiting;
-    while (*at != session) at = &(*at)->cold->script_next;
-    *at = cold->script_next;
-    cold->script_query = NULL;
+    session->pipeline.awaited_shards = false;
+    if (!cold) return;
+    cold->script_query_done = cold->functions.has_searched = false;
+    cold->functions.arrived_us = 0;
 }
 
 /* ---- usage reports */
@@ -649,7 +444,7 @@ static bool on_reported(void *ctx, const char *reply, size_t len) {
 
 void kw_scripting_registry_tick(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
-    abandon_stalled_queries(worker);
+    kw_scripting_function_list_tick(worker);
     if (now_us < worker->scripts.registry->report_us) return;
     worker->scripts.registry->report_us = now_us + REPORT_US;
     struct kw_arg argv[REPORT_MAX + 3] = {{"KEYWAY", 6}, {"SCRIPTS", 7}, {"USED", 4}};
@@ -670,15 +465,16 @@ void kw_scripting_registry_init(struct kw_worker *worker) {
     KW_ASSERT(!worker->scripts.registry);
     worker->scripts.registry = kw_calloc(1, sizeof(*worker->scripts.registry));
     worker->scripts.cache = kw_script_cache_new(scripts_of(worker));
+    kw_scripting_function_list_init(worker);
 }
 
 void kw_scripting_registry_deinit(struct kw_worker *worker) {
     while (worker->scripts.registry->queries) {
         struct kw_script_query *query = worker->scripts.registry->queries;
         worker->scripts.registry->queries = query->next;
-        kw_str_deinit(&query->name);
         kw_free(query);
     }
     kw_free(worker->scripts.registry);
+    kw_scripting_function_list_deinit(worker);
     kw_script_cache_free(worker->scripts.cache);
 }

@@ -32,8 +32,6 @@ enum kw_script_readiness kw_scripting_registry_prepare(struct kw_call *call);
 /* Resets the session's wait state after the command has run or been rejected. */
 void kw_scripting_registry_reset(struct kw_session *session);
 
-/* Removes a closing session from the query that it is waiting for. */
-void kw_scripting_registry_cancel(struct kw_session *session);
 /* Removes a script that a node could not compile, also from the service, so that SCRIPT EXISTS does not report it. */
 void kw_scripting_registry_forget(struct kw_worker *worker, struct kw_arg text);
 

@@ -2,7 +2,9 @@
 #include "proxy/scripting/rewrite.h"
 
 #include <string.h>
+#include <sys/param.h>
 
+#include "base/alloc.h"
 #include "base/dialect.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/families.h"
@@ -11,7 +13,7 @@
 #include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
-#include "lua/library/library.h"
+#include "lua/library/function_runner.h"
 #include "lua/registry/script_calls.h"
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/keyspace_preamble.h"
@@ -25,7 +27,7 @@
 #include "proxy/request/scripts/script_error.h"
 #include "proxy/session/handler.h"
 
-enum { ERROR_MAX = 4096 };
+enum { COPY_MAX = 4096 };
 
 /* The inputs of emit_guarded(). It is compared as bytes, so it must have no padding. */
 struct recipe {
@@ -68,6 +70,13 @@ static void emit_node_guard(bool guards_names, struct kw_str *out) {
     kw_str_printf(out, "%s%s;", guards_names ? "'" : "", rest);
 }
 
+/* Returns the text that must follow the script. A function with unused varargs creates a table on each call. */
+static const char *emit_error_mark(struct kw_arg body, struct kw_str *out) {
+    const char *rest = kw_lua_embedded_append_until(out, kw_lua_own_error, "PROXY_PARAMETERS");
+    if (memmem(body.data, body.len, "...", strlen("..."))) kw_str_append_text(out, "...");
+    return kw_lua_embedded_append_until(out, rest, "PROXY_CODE()");
+}
+
 /* The node guard comes first, so that the user's permissions are checked before it. */
 static void emit_guarded(struct kw_script *script, const void *context, struct kw_str *out) {
     const struct kw_call *call = context;
@@ -81,8 +90,7 @@ static void emit_guarded(struct kw_script *script, const void *context, struct k
     if (call->plan.counts_subscribers) kw_str_printf(out, "%s;", kw_lua_subscriber_counts);
     if (call->plan.checks_permissions)
         kw_acl_preamble_append(call->session->user, acl_database(call->session), facts, body, out);
-    const char *end =
-        call->plan.marks_errors ? kw_lua_embedded_append_until(out, kw_lua_own_error, "PROXY_CODE()") : NULL;
+    const char *end = call->plan.marks_errors ? emit_error_mark(body, out) : NULL;
     if (call->plan.protects_globals)
         kw_script_facts_append_protected(facts, script->text, from, out);
     else
@@ -140,13 +148,12 @@ bool kw_scripting_rewrite_restricted(struct kw_call *call, struct kw_mapped_comm
                                      .out = out,
                                      .error = error};
     struct kw_script *script = call->variant = guarded_variant(call);
-    bool has_text = !script || cmd->traits & KW_TRAIT_SCRIPT_TEXT;
-    const char *name = calls[has_text][!!(cmd->flags & KW_CMD_READONLY)];
-    /* A script raises the error, so that it keeps its position in a transaction and argument errors come first. */
-    const char *failure = cmd->traits & KW_TRAIT_SCRIPT_DIGEST ? KW_LUA_NO_SCRIPT : kw_lua_wrappers_no_function;
-    struct kw_arg first = !script ? kw_arg_of(failure) : has_text ? script->text : kw_arg_of(script->name);
+    bool has_text = cmd->traits & KW_TRAIT_SCRIPT_TEXT;
+    const char *name = script ? calls[has_text][!!(cmd->flags & KW_CMD_READONLY)] : cmd->name;
+    /* A node raises the error, so that it keeps its position in a transaction and argument errors come first. */
+    static const char no_such_name[KW_SHA1_HEX + 1] = "----------------------------------------";
+    struct kw_arg first = !script ? kw_arg_of(no_such_name) : has_text ? script->text : kw_arg_of(script->name);
     struct kw_str text = {0}, subscribers = {0};
-    if (!script) call->plan = (struct kw_script_plan){.names = KW_SCRIPT_NAMES_KEYS};
     *out = (struct kw_mapped_command){0};
     kw_session_cold(call->session)->pipeline.restricted_scripts = true;
     if (call->plan.counts_subscribers && kw_script_calls_numkeys_is_valid(&mapping.argv[2], call->argc))
@@ -166,22 +173,42 @@ bool kw_scripting_rewrite_restricted(struct kw_call *call, struct kw_mapped_comm
 
 /* ---- replies */
 
-/* Moves one reply and translates it if it is an error. Returns false if out of memory. */
-static bool move_reply(struct kw_session *session, struct kw_outq *to, struct kw_outq *from) {
+/* Appends the error of the request's command at this position, with its function's name instead of the runner's. */
+static void restore_function_name(const struct kw_request *req, size_t position, struct kw_arg error,
+                                  struct kw_str *out) {
+    struct kw_arg frames = kw_frame_chunk(&req->frame), *argv = NULL;
+    size_t argc = 0;
+    for (size_t i = 0; i <= position; i++) argc = kw_request_parser_next_argv(&frames, &argv);
+    struct kw_arg function = kw_function_runner_parse(argv, argc).function;
+    if (!function.data && req->plan.script) function = kw_arg_of(req->plan.script->name);
+    kw_function_runner_restore_error(error, function.data ? function : kw_arg_of("function"), out);
+    kw_free(argv);
+}
+
+/* Moves the reply at this position, and translates it if it is an error. Returns false if out of memory. */
+static bool move_reply(struct kw_session *session, struct kw_outq *to, struct kw_request *req, size_t position) {
     struct kw_pool *pool = session->worker->pool;
-    char error[ERROR_MAX];
+    struct kw_outq *from = &req->reply;
+    char type = 0;
     size_t len = kw_reply_element_bytes(from);
-    kw_outq_peek(from, error, 1);
-    if (len == 0 || len > sizeof(error) || error[0] != '-') return len && kw_outq_move_try(to, from, pool, len) == 0;
+    kw_outq_peek(from, &type, 1);
+    if (len == 0 || type != '-') return len && kw_outq_move_try(to, from, pool, len) == 0;
+    char *error = kw_malloc(len);
     kw_outq_peek(from, error, len);
     kw_outq_consume(from, pool, len);
     struct kw_str object = {0}, restored = {0};
     enum kw_denial denial = kw_acl_preamble_take_denial(error, &len, &object);
     if (denial) kw_acl_log_denial(session, &(struct kw_acl_verdict){denial, {object.data, object.len}, 0}, true);
     kw_str_deinit(&object);
-    kw_script_restore_error(session->worker->scripts.cache, (struct kw_arg){0}, (struct kw_arg){error, len}, &restored);
-    bool ok = kw_outq_copy_try(to, pool, restored.data, restored.len, ERROR_MAX) != NULL;
+    const char *runner = kw_function_runner_name();
+    if (req->plan.flags & KW_REQF_FCALL && memmem(error, len, runner, strlen(runner)))
+        restore_function_name(req, position, (struct kw_arg){error, len}, &restored);
+    else
+        kw_script_restore_error(session->worker->scripts.cache, (struct kw_arg){0}, (struct kw_arg){error, len},
+                                &restored);
+    bool ok = kw_outq_copy_try(to, pool, restored.data, restored.len, MAX(restored.len, COPY_MAX)) != NULL;
     kw_str_deinit(&restored);
+    kw_free(error);
     return ok;
 }
 
@@ -190,12 +217,13 @@ void kw_scripting_rewrite_reply(struct kw_pipeline *pipeline, struct kw_request 
     struct kw_outq translated = {0};
     char head[KW_RESP_HEADER_MAX];
     size_t len = kw_outq_peek(&req->reply, head, sizeof(head));
-    if (len == 0 || req->delivery.has_started) return;
+    if (len == 0 || req->delivery.has_started || (head[0] != '-' && !req->plan.skipped_replies)) return;
     bool ok = kw_script_error_remove_mark(pipeline->worker, req);
     const char *header_end = req->plan.skipped_replies && head[0] == '*' ? memchr(head, '\n', len) : NULL;
     if (!header_end && head[0] != '-') return;
     if (header_end) ok = kw_outq_move_try(&translated, &req->reply, pool, (size_t)(header_end - head) + 1) == 0;
-    while (ok && req->reply.bytes) ok = move_reply(kw_session_of(pipeline), &translated, &req->reply);
+    for (size_t position = header_end != NULL; ok && req->reply.bytes; position++)
+        ok = move_reply(kw_session_of(pipeline), &translated, req, position);
     kw_outq_clear(&req->reply, pool);
     kw_outq_splice(&req->reply, &translated);
     if (!ok) req->delivery.closes_client = true;
@@ -288,27 +316,14 @@ static bool fenced_call_has_one_key(const struct kw_key_mapping *mapping) {
     return cmd && kw_name_rule(cmd) == KW_NAMES_KEYS && cmd->keys_simple && cmd->first_key == 1 && cmd->last_key == 1;
 }
 
-/* Runs a function as a script, because only the keyspace preamble can map the key names that it computes. */
-static bool map_as_script(struct kw_key_mapping *mapping) {
-    struct kw_worker *worker = mapping->worker;
-    if (!kw_script_calls_numkeys_is_valid(&mapping->argv[2], mapping->argc))
-        return true; /* the node reports the error */
-    struct kw_script *script = kw_functions_as_script(worker->scripts.cache, mapping->call->script);
-    const char *call = mapping->cmd->flags & KW_CMD_READONLY ? "evalsha_ro" : "evalsha";
-    if (!script) return fail_when_run(mapping, "ERR Function not found");
-    worker->argv[0] = (struct kw_arg){call, strlen(call)};
-    worker->argv[1] = kw_arg_of(script->name);
-    mapping->call->variant = script;
-    mapping->cmd = kw_command_lookup(call, strlen(call));
-    return map_script(mapping);
-}
-
 bool kw_scripting_rewrite_keys(struct kw_key_mapping *mapping) {
     const struct kw_arg *name = &mapping->argv[1];
     if (kw_name_rule(mapping->cmd) != KW_NAMES_FUNCTION) return map_script(mapping);
-    if (!kw_library_has(name)) return map_as_script(mapping);
-    /* Built-in functions use only their declared keys, so they need no preamble. */
-    if (kw_arg_is(name, "kw_fenced") && !fenced_call_has_one_key(mapping)) {
+    if (!kw_script_calls_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true; /* the node reports it */
+    const struct kw_script *function = mapping->call->variant;
+    if (!function) return fail_when_run(mapping, "ERR Function not found");
+    /* A function that needs a preamble has been replaced by a script. */
+    if (function->is_built_in && kw_arg_is(name, "kw_fenced") && !fenced_call_has_one_key(mapping)) {
         return kw_key_mapping_fail(mapping, "ERR In databases 1 to 15, kw_fenced supports only single-key commands");
     }
     return kw_key_mapping_map_declared(mapping);

@@ -1,8 +1,8 @@
 /*
- * Replaces a script or function for which the plan requires it (lua/rewrite/script_plan.h): with a variant that
- * enforces a restricted user's ACL, that has the node guard, that protects the globals, or that gets unused keys as
- * arguments. The call then runs like any other. A call whose source is unknown never reaches a node. Call on the
- * worker's thread.
+ * Replaces a script or function for which the plan requires it (lua/rewrite/script_plan.h): with a variant that marks
+ * its errors, enforces a restricted user's ACL, has the node guard, protects the globals, or gets unused keys as
+ * arguments. The call then runs like any other. A call whose source is unknown gets a name that no node has. Call on
+ * the worker's thread.
  */
 #pragma once
 

@@ -17,28 +17,37 @@ struct kw_intake;
 struct kw_session;
 struct kw_stats;
 
+/* What a client's calls need from the list of functions: see scripting/function_list.h. */
+struct kw_session_functions {
+    uint64_t arrived_us;  /* when the current call was first dispatched, or 0 */
+    uint64_t executed_us; /* when the last EXEC with calls was */
+    bool has_searched;    /* the current call has started a listing of its own */
+    bool has_changed;     /* the client's own change of the libraries may be in flight */
+};
+
 /* Rarely used state, such as a name, watches or subscriptions. Allocated on first use. */
 struct kw_session_cold {
     struct kw_pipeline_cold pipeline;
-    char *name;                           /* owned */
-    char *lib_name;                       /* owned */
-    char *lib_version;                    /* owned */
-    struct kw_origin *origin;             /* owned; from the PROXY protocol header */
-    struct kw_subscriber *sub;            /* owned; see pubsub.h */
-    struct kw_tracker *tracker;           /* owned; see tracking.h */
-    struct kw_session *monitor_next;      /* in the worker's list; see monitor.h */
-    unsigned failed_logins;               /* failed logins on this connection */
-    unsigned keepalive_locks;             /* an estimate: grants with KEEPALIVE CONNECTION, minus releases */
-    size_t free_bytes;                    /* error output that is exempt from max-bytes */
-    uint64_t throttled_until_us;          /* end of the delay after a failed login */
-    struct kw_request *unconfirmed;       /* owned; see pop_delivery.h */
-    struct kw_lock_call *lock;            /* owned; see locks/relay.c */
-    struct kw_lock_lease *leases;         /* owned; see locks/relay.c */
-    struct kw_script_query *script_query; /* borrowed; the next command waits for it; see scripting/registry.h */
-    struct kw_session *script_next;       /* next session that waits for the same query */
-    bool script_query_done;               /* the query has completed */
+    char *name;                                  /* owned */
+    char *lib_name;                              /* owned */
+    char *lib_version;                           /* owned */
+    struct kw_origin *origin;                    /* owned; from the PROXY protocol header */
+    struct kw_subscriber *sub;                   /* owned; see pubsub.h */
+    struct kw_tracker *tracker;                  /* owned; see tracking.h */
+    struct kw_session *monitor_next;             /* in the worker's list; see monitor.h */
+    unsigned failed_logins;                      /* failed logins on this connection */
+    unsigned keepalive_locks;                    /* an estimate: grants with KEEPALIVE CONNECTION, minus releases */
+    size_t free_bytes;                           /* error output that is exempt from max-bytes */
+    uint64_t throttled_until_us;                 /* end of the delay after a failed login */
+    struct kw_request *unconfirmed;              /* owned; see pop_delivery.h */
+    struct kw_lock_call *lock;                   /* owned; see locks/relay.c */
+    struct kw_lock_lease *leases;                /* owned; see locks/relay.c */
+    struct kw_scripting_waiters *script_waiters; /* borrowed; the next command waits with them */
+    struct kw_session *script_next;              /* next session that waits for the same query */
+    bool script_query_done;                      /* the query has completed */
     bool lock_rewound;        /* a wait for a lock has been returned to the input; see kw_lock_relay_rewind() */
     const char *script_error; /* static; the error to return, or NULL to run the command */
+    struct kw_session_functions functions;
 };
 
 /* Where MOVING may send a client; see drain/clients.c. */

@@ -38,9 +38,10 @@ struct kw_transaction {
     bool calls_scripts;              /* some command calls a script by its SHA-1 */
     bool has_script_source;
     bool calls_functions;
-    bool sets_seed;     /* one of its scripts may call math.randomseed */
-    bool needs_guard;   /* a script may call FLUSHDB or similar, and relies on cross-slot execution */
-    uint16_t *commands; /* owned; IDs of the queued commands, for statistics */
+    uint64_t functions_version; /* of the list with which its calls were queued, or 0: see scripting/function_list.h */
+    bool sets_seed;             /* one of its scripts may call math.randomseed */
+    bool needs_guard;           /* a script may call FLUSHDB or similar, and relies on cross-slot execution */
+    uint16_t *commands;         /* owned; IDs of the queued commands, for statistics */
     unsigned commands_cap;
     bool spans_databases;
     unsigned noop_selects; /* queued SELECTs of the current database */

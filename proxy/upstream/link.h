@@ -48,18 +48,6 @@ enum kw_link_kind {
 
 enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
 
-/* The check that a node has the other shards' functions; see request/scripts/function_repair.h. */
-struct kw_node_functions {
-    uint64_t started_us, checked_us; /* start and end of the last check; 0: never */
-    unsigned pending;                /* outstanding replies */
-    struct kw_functions *list;       /* owned; this node's functions during a check; NULL: not received */
-    size_t list_bytes;               /* the size of that reply */
-    size_t source_bytes;             /* that of the longest list of another shard */
-    unsigned source_index;           /* that shard's row in the node table */
-    bool restored;
-    bool complete; /* verified, and no link to the node has been lost since */
-};
-
 /* What is known about a node's script cache: see script_preload.c. */
 struct kw_node_scripts {
     uint64_t has_room_until_us; /* until then, it counts as far from evicting anything */
@@ -129,7 +117,6 @@ struct kw_node {
     struct kw_node_seals seals;
     struct kw_node_busy busy;
     struct kw_node_outage outage;
-    struct kw_node_functions functions;
     struct kw_node_scripts scripts;
     struct kw_node_history history;
     uint8_t module;            /* enum kw_module_state: the last probe's result, until the node may have restarted */
@@ -191,9 +178,11 @@ struct kw_link_families {
 };
 
 struct kw_link_scripts {
-    struct kw_script_set loaded; /* through this link */
-    uint64_t killed_us;          /* when SCRIPT KILL was last sent; see long_scripts.c */
-    bool seeded;                 /* the link has seeded the node's math.random: see script_seed.h */
+    struct kw_script_set loaded;    /* through this link */
+    struct kw_script_set libraries; /* likewise, into the function runner: see function_preload.h */
+    bool has_runner;
+    uint64_t killed_us; /* when SCRIPT KILL was last sent; see long_scripts.c */
+    bool seeded;        /* the link has seeded the node's math.random: see script_seed.h */
 };
 
 struct kw_link_setup {

@@ -42,7 +42,6 @@ static void close_link(struct kw_link *link, enum kw_link_state state, const cha
     kw_link_set_state(link, state);
     if (state == KW_LINK_CLOSED) kw_marks_on_close(link);
     if (state == KW_LINK_CLOSED && link->head) discard_unsent_on_close(link);
-    node->functions.complete = false; /* the node may restart before the next connection */
     if (state == KW_LINK_FAILED && !link->unwanted) {
         note_failure(node, why);
         static struct kw_log_limit limit;

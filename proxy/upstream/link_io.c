@@ -67,6 +67,7 @@ static void on_closed(struct kw_stream *stream) {
     kw_link_batch_deinit(link);
     kw_outq_clear(&link->push, link->worker->pool);
     kw_script_set_deinit(&link->scripts.loaded);
+    kw_script_set_deinit(&link->scripts.libraries);
     kw_marks_deinit(&link->marks);
     kw_free(link->login);
     kw_free(link->counts);

@@ -7,7 +7,6 @@
 
 #include "base/alloc.h"
 #include "base/hash.h"
-#include "lua/client_scripts/functions.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
@@ -116,7 +115,6 @@ void kw_node_sweep(struct kw_worker *worker) {
         clear_successor(worker, node);
         worker->routes.node_table[node->index] = NULL;
         kw_table_remove(&worker->routes.nodes_by_addr, &node->entry);
-        kw_functions_free(node->functions.list);
         kw_free(node->replicas);
         kw_free(node->host);
         kw_free(node->addr);

@@ -19,6 +19,7 @@
 #include "lua/registry/script_calls.h"
 #include "lua/registry/script_registry.h"
 #include "proxy/core/worker.h"
+#include "proxy/upstream/function_preload.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_seed.h"
 
@@ -139,5 +140,6 @@ void kw_script_preload_ensure(struct kw_link *link, const struct kw_request *req
 void kw_script_preload_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     kw_script_seed_prepare(link, req->plan.flags & KW_REQF_SETS_SEED);
     if (req->plan.flags & KW_REQF_EVALSHA) kw_script_preload_ensure(link, req, bytes, len);
+    if (req->plan.flags & KW_REQF_FCALL) kw_function_preload_ensure(link, req, bytes, len);
     link->worker->links.eval_calls += req->plan.flags & KW_REQF_EVALSHA ? req->plan.skipped_replies : 1;
 }

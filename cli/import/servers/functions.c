@@ -10,9 +10,11 @@
 
 #include "base/alloc.h"
 #include "base/hash.h"
+#include "base/rdb_crc64.h"
 #include "cli/import/servers/link.h"
 #include "cli/import/servers/target.h"
 #include "cluster/redis_reply.h"
+#include "lua/client_scripts/library_state.h"
 #include "lua/library/library.h"
 
 /* Returns the reply to FUNCTION LIST, which is an error before Redis 7. */
@@ -78,11 +80,30 @@ static void delete_libraries_except(struct kw_import_job *job, const struct kw_s
     if (current->len > 0) kw_str_append(&job->libraries, current->data, current->len);
 }
 
+/* Sends the library as a payload of FUNCTION DUMP, in the format of Redis 7.0, which every later server reads. */
+static const redisReply *restore_library(struct kw_import_job *job, const redisReply *code) {
+    static const char function_with_long_length[] = "\xf5\x80", version[] = {10, 0};
+    struct kw_str payload = {0};
+    kw_str_append_text(&payload, function_with_long_length);
+    for (int shift = 24; shift >= 0; shift -= 8) kw_str_append(&payload, &(char){(char)(code->len >> shift)}, 1);
+    kw_str_append(&payload, code->str, code->len);
+    kw_str_append(&payload, version, sizeof(version));
+    uint64_t checksum = kw_rdb_crc64(0, payload.data, payload.len);
+    for (int shift = 0; shift < 64; shift += 8) kw_str_append(&payload, &(char){(char)(checksum >> shift)}, 1);
+    const redisReply *reply =
+        kw_import_target_ask_control(job, "FUNCTION RESTORE %b REPLACE", payload.data, payload.len);
+    kw_str_deinit(&payload);
+    return reply;
+}
+
+/* The application already relies on its libraries, so one that keeps state is copied too. `doctor` then names it. */
 static void load_library(struct kw_import_job *job, const redisReply *library) {
     const redisReply *code = code_of(library);
     if (code == NULL || kw_import_job_failed(job)) return;
     const redisReply *reply =
         kw_import_target_ask_control(job, "FUNCTION LOAD REPLACE %b", code->str, (size_t)code->len);
+    if (kw_redis_reply_is(reply, REDIS_REPLY_ERROR) && kw_starts_with(reply->str, reply->len, KW_LIBRARY_STATE_ERROR))
+        reply = restore_library(job, code);
     if (kw_redis_reply_is(reply, REDIS_REPLY_ERROR))
         kw_import_job_fail(job, "Cannot load the function library '%s' on %s (%s).",
                            kw_redis_reply_map_string(library, "library_name"), job->options->target, reply->str);

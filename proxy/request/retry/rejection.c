@@ -30,11 +30,11 @@
 #include "proxy/request/retry/lock_retry.h"
 #include "proxy/request/route/route.h"
 #include "proxy/request/route/routing_table.h"
-#include "proxy/request/scripts/function_repair.h"
 #include "proxy/request/scripts/script_denial.h"
 #include "proxy/request/scripts/script_error.h"
 #include "proxy/request/watch/watch_renewal.h"
 #include "proxy/upstream/family_check.h"
+#include "proxy/upstream/function_preload.h"
 #include "proxy/upstream/link_internal.h"
 #include "proxy/upstream/script_preload.h"
 
@@ -181,11 +181,29 @@ static void forget_script(struct kw_worker *worker, const struct kw_request *req
 static bool load_script(struct kw_link *link, struct kw_request *req) {
     bool has_digest = req->plan.cmd->traits & KW_TRAIT_SCRIPT_DIGEST || req->plan.flags & KW_REQF_WRAPPED_SCRIPT;
     if (!has_digest || !kw_order_retry_may_repair(req)) return false;
-    /* If the script is unknown, the client is about to load it, possibly through another proxy. */
-    if (req->plan.script && req->plan.script->is_absent) req->plan.script->fetch_after_us = 0;
     struct kw_arg sha1 = kw_request_arg(req, 1);
     if (!sha1.data || !kw_script_preload_send(link, sha1.data, sha1.len, req->plan.script_sequence)) return false;
     kw_script_preload_note_missing(link);
+    kw_order_retry_resend(req, KW_RETRY_REPAIRED);
+    return true;
+}
+
+/*
+ * Resends a call for which the node has lacked the function runner or the library. If that happens again, the node
+ * cannot load them, for example above maxmemory. The call is then replayed, and runs as a script.
+ */
+static bool load_function(struct kw_link *link, struct kw_request *req) {
+    enum { RUNNER_RETRY_US = 1000 * 1000 };
+    struct kw_worker *worker = link->worker;
+    if (!(req->plan.flags & KW_REQF_FCALL) || req->plan.skipped_replies) return false;
+    req->attempt.has_run = false;
+    kw_function_preload_forget(link);
+    kw_request_reply_error(worker, req, "TRYAGAIN The node had lost the function's code. The function did not run.");
+    if (!req->pipeline || !kw_order_retry_may_repair(req)) return false;
+    if (req->order.retries > 0) {
+        worker->scripts.runner_retry_us = kw_worker_now_us(worker) + RUNNER_RETRY_US;
+        kw_order_queue_mark_outdated(req->pipeline);
+    }
     kw_order_retry_resend(req, KW_RETRY_REPAIRED);
     return true;
 }
@@ -274,7 +292,7 @@ bool kw_request_rejection_handle(struct kw_link *link, struct kw_request *req, c
         req->attempt.has_run = false; /* even inside EXEC, so the reply waits for no replica */
         return load_script(link, req);
     }
-    if (kw_starts_with(text, len, "-ERR Function not found\r")) return kw_function_repair_start(link, req);
+    if (kw_starts_with(text, len, "-ERR Function not found\r")) return load_function(link, req);
     /* Inside the reply to EXEC, only a missing script or function is an error of the node. */
     if (req->attempt.has_run) return false;
     if (kw_starts_with(text, len, "-NOAUTH Authentication required")) {

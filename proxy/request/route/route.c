@@ -5,7 +5,6 @@
 #include "proxy/core/server.h"
 #include "proxy/request/durable/durable.h"
 #include "proxy/request/route/replica_read.h"
-#include "proxy/request/scripts/function_repair.h"
 #include "proxy/settings/settings.h"
 #include "proxy/upstream/link.h"
 
@@ -79,7 +78,6 @@ static bool is_open_to(const struct kw_link *link, const struct kw_node *node) {
 /* The slow path, for requests that cannot use just any shared or replica link. */
 static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const struct kw_request *req,
                                                 struct kw_link *prefer) {
-    if (req->plan.flags & KW_REQF_FCALL && !kw_function_repair_is_ready(node)) return NULL;
     if (req->plan.flags & KW_REQF_PUBLISH && !kw_features.may_publish(node->worker, req)) return NULL;
     if (req->plan.flags & KW_REQF_ADMIN) {
         return kw_link_pool_pick_for(node, req, KW_LINK_ADMIN, KW_LINK_ADMIN3);
@@ -96,7 +94,7 @@ KW_INLINE struct kw_link *kw_route_link(struct kw_worker *worker, const struct k
     if (KW_UNLIKELY(!node)) return NULL;
     if (must_wait(node, req) && !replica_may_read(worker, req)) return NULL;
     if (req->plan.flags & KW_REQF_DURABLE && !kw_durable_may_send(node, req->plan.durability)) return NULL;
-    const uint32_t special = KW_REQF_ADMIN | KW_REQF_FCALL | KW_REQF_PUBLISH;
+    const uint32_t special = KW_REQF_ADMIN | KW_REQF_PUBLISH;
     if (KW_UNLIKELY(req->plan.flags & special || req->pipeline->tracking || prefer)) {
         return special_link(node, req, prefer);
     }

@@ -140,7 +140,7 @@ void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, c
     if (summary->attempts > 1) worker->stats.txn_retries += summary->attempts - 1;
     kw_script_strategy_learn(worker, program, summary);
     record_writes(client->pipeline, program);
-    kw_txn_advice_sample(worker->server, program, summary, timing->elapsed_us);
+    kw_txn_advice_sample(worker, program, summary, timing->elapsed_us);
     if (job->on_reply) {
         job->on_reply(job->ctx, reply);
         return;

@@ -10,6 +10,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "cluster/txn/txn.h"
+#include "lua/client_scripts/script.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
@@ -124,8 +125,9 @@ static void select_keys(struct selection *selection, const struct kw_txn_program
     if (selection->other.data) selection->names[selection->count++] = selection->other;
 }
 
-void kw_txn_advice_sample(struct kw_server *server, const struct kw_txn_program *program,
+void kw_txn_advice_sample(struct kw_worker *worker, const struct kw_txn_program *program,
                           const struct kw_txn_summary *summary, uint64_t elapsed_us) {
+    struct kw_server *server = worker->server;
     if (kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return;
     struct selection selection = {.traits = summary->distributed || summary->used_remote ? KW_SAMPLE_SPANS_SHARDS : 0};
     select_keys(&selection, program, summary);
@@ -143,7 +145,7 @@ void kw_txn_advice_sample(struct kw_server *server, const struct kw_txn_program 
                                .traits = selection.traits};
     kw_sampler_set_keys(&sample, selection.names, selection.count);
     bool is_long = summary->script_hops >= KW_TXN_LONG_SCRIPT_HOPS || summary->used_list;
-    if (is_long && program->source_count == 1) kw_sampler_set_script(&sample, program->sources[0].sha1);
+    if (is_long && program->source_count == 1) kw_sampler_set_script(&sample, kw_script_original(worker->scripts.cache, kw_arg_of(program->sources[0].sha1), true).data);
     pthread_mutex_lock(&server->advice->lock);
     kw_sampler_add(&server->advice->sampler, &sample);
     server->advice->is_due = true;

@@ -16,7 +16,7 @@ struct kw_txn_advice *kw_txn_advice_new(void);
 void kw_txn_advice_free(struct kw_txn_advice *advice);
 
 /* Samples a finished transaction's keys, including those that a script has not declared. */
-void kw_txn_advice_sample(struct kw_server *server, const struct kw_txn_program *program,
+void kw_txn_advice_sample(struct kw_worker *worker, const struct kw_txn_program *program,
                           const struct kw_txn_summary *summary, uint64_t elapsed_us);
 
 /* Call this on every tick of every worker. */

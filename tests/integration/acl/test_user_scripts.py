@@ -4,7 +4,6 @@ The scripts probe the edges of the two shortcuts: calls that the preamble allows
 run without a preamble. The replies, the data and ACL LOG must match. KEYWAY_TEST_SEED sets the seed (default 1).
 """
 
-import hashlib
 import os
 import random
 import re
@@ -255,9 +254,11 @@ class OneSlot(UserScriptsTest):
                 self.assertError(user("EXEC")[0], "NOPERM")
                 self.assertError(user(*call), "ERR The user executing the script can't")
 
-    def test_only_evident_scripts_reach_the_node_unchanged(self):
+    def test_only_evident_scripts_reach_the_node_without_a_preamble(self):
         self.set_rules(USERS[0])
         node = self.cluster.owner(harness.slot_of(MINE))
+        self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "slowlog-log-slower-than"))
+        node("CONFIG", "SET", "slowlog-log-slower-than", 0)
         for text, unchanged in (
             ("if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end -- load", 1),
             ("local key = KEYS[1]\nredis.call('set', key, ARGV[1], 'PX', 60000)\nreturn redis.status_reply('fine')", 1),
@@ -266,7 +267,8 @@ class OneSlot(UserScriptsTest):
             ("return _G and 1", 0),
         ):
             self.users[0].ok("EVAL", text, 1, MINE, "token")
-            self.assertEqual(node("SCRIPT", "EXISTS", hashlib.sha1(text.encode()).hexdigest()), [unchanged], text)
+            sent = next(entry[3] for entry in node("SLOWLOG", "GET", 100) if entry[3][-1] == b"token" and entry[3][0].lower() == b"eval")
+            self.assertEqual(text[:20].encode() in sent[1], unchanged, text)  # the log has only the start of the text
 
     def test_compiled_code_cannot_reach_other_keys(self):
         self.set_rules(USERS[0])

@@ -519,6 +519,14 @@ class LostConnections(ImportTest):
 
     @pytest.mark.core
     @pytest.mark.long
+    def test_library_with_state_is_imported(self):
+        code, new = b"#!lua name=ids\nlocal n = 0 redis.register_function('id', function() n = n + 1 return n end)", self.client()
+        self.addCleanup(new, "FUNCTION", "FLUSH")
+        self.source("FUNCTION", "LOAD", code)
+        self.run_cli(0, "--no-follow")
+        self.assertEqual(new("FUNCTION", "LIST", "LIBRARYNAME", "ids", "WITHCODE")[0][-1], code)
+
+    @pytest.mark.long
     def test_deleted_library_does_not_stay_on_the_target(self):
         code, new = "#!lua name=%s\nredis.register_function('%s', function() return 1 end)", self.client()
         self.addCleanup(new, "FUNCTION", "FLUSH")

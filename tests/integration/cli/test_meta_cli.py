@@ -363,6 +363,13 @@ class Tools(AttachedTest):
             self.configure(appendonly="yes", maxmemory="0", maxmemory_policy="noeviction")
             self.cluster.flush()
 
+    def test_doctor_names_a_library_with_state(self):
+        for node in (self.first, self.second):
+            node("FUNCTION", "LOAD", "#!lua name=ids\nlocal n = 0 redis.register_function('id', function() n = n + 1 return n end)")
+            self.addCleanup(node, "FUNCTION", "DELETE", "ids")
+        (finding,) = self.doctor()[0]["library-keeps-state"]["where"]
+        self.assertEqual((finding["subject"], finding["detail"]), ("ids", "line 2 changes 'n'"))
+
     def test_doctor_reports_open_slots_and_unreachable_nodes(self):
         slot = self.cluster.shard_slot(0)
         with self.first.client() as c:

@@ -11,7 +11,7 @@ from harness import wait_until
 from learning_harness import LearningTest
 
 LIBRARY = """#!lua name=jobs
-local calls = 0
+local calls = 0 -- keyway:cache calls
 redis.register_function('count_calls', function(keys)
     calls = calls + 1
     redis.call('SET', keys[1], calls)
@@ -148,17 +148,11 @@ class Invisible(LearningTest):
         self.learn()
         self.assertEqual(results(), before)
 
-    def test_a_script_that_was_loaded_on_the_nodes(self):
-        (digest,) = {node("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])") for node in self.nodes}
+    def test_a_script_that_was_loaded_before(self):
+        digest = self.c.ok("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])")
         self.assertEqual(self.c.ok("EVALSHA", digest, 1, "user:1"), 1)
         self.learn()
         self.assertEqual(self.c.ok("EVALSHA", digest, 1, "user:1"), 2)
-
-    def test_functions_on_other_keys_keep_their_variables(self):
-        self.c.ok("FUNCTION", "LOAD", "REPLACE", LIBRARY)
-        self.assertEqual(self.c.ok("FCALL", "count_calls", 1, "{user}:1"), 1)
-        self.learn()
-        self.assertEqual(self.c.ok("FCALL", "count_calls", 1, "{user}:1"), 2)
 
     def test_names_are_the_same_during_a_move(self):
         """The script writes first, so it cannot start over when the queue is learned."""

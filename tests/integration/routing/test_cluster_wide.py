@@ -542,12 +542,12 @@ class Scripts(ClusterWideTest):
             self.assert_same_replies(["SCRIPT", "EXISTS", hashlib.sha1(b"return 1").hexdigest()])
         self.assert_same_replies(["SCRIPT", "HELP"], ["SCRIPT"], ["SCRIPT", "NOSUCH"], ["SCRIPT", "LOAD"])
 
-    def test_exists_requires_all_shards(self):
-        for only in range(3):
-            self.every_shard("SCRIPT", "FLUSH")
-            sha = self.cluster.nodes[only]("SCRIPT", "LOAD", "return 'one'")
-            self.assertEqual(self.c[2]("SCRIPT", "EXISTS", sha), [0])
+    def test_exists_requires_the_text(self):
+        self.c[2].ok("SCRIPT", "FLUSH")
         self.every_shard("SCRIPT", "LOAD", "return 'one'")
+        sha = self.cluster.nodes[0]("SCRIPT", "LOAD", "return 'one'")
+        self.assertEqual(self.c[2]("SCRIPT", "EXISTS", sha), [0])
+        self.c[2].ok("SCRIPT", "LOAD", "return 'one'")
         self.assertEqual(self.c[3]("SCRIPT", "EXISTS", sha, "nosuch"), [1, 0])
 
     def test_debug(self):

@@ -29,7 +29,7 @@ class OwnErrors(ComparisonTest):
             "LOADING Redis is loading the dataset in memory", "BUSY Redis is busy running a script.",
             "READONLY You can't write against a read only replica.", "NOSCRIPT No matching script. Please use EVAL.",
             "NOAUTH Authentication required.", NOT_FOUND, "LOCKED 7 a cross-slot transaction",
-            "ERR unknown command 'KW.LOCKED:7'", "A" * 40 + " long code",
+            "ERR unknown command 'KW.LOCKED:7'", "A" * 40 + " long code", DOWN.replace(" ", "\n", 1),
         ]  # fmt: skip
 
     def assertRunsOnce(self, body, keys=("a",), setup=()):
@@ -109,7 +109,7 @@ class OwnErrors(ComparisonTest):
             other.thaw()
 
     def test_a_function_keeps_its_variables_and_its_order(self):
-        self.c.ok("FUNCTION", "LOAD", library("calls = calls + 1 return {err = ARGV[1] .. calls}", "local calls = 0"))
+        self.c.ok("FUNCTION", "LOAD", library("calls = calls + 1 return {err = ARGV[1] .. calls}", "local calls = 0 --[[ keyway:cache calls ]]"))
         self.assertEqual(self.c.pipeline([("FCALL", "own", 1, "a", DOWN)] * 200), [ReplyError(DOWN + str(n + 1)) for n in range(200)])
         self.assertIn(self.c("FCALL", "own", 0, DOWN).text, (DOWN + "1", DOWN + "201"))
 
@@ -130,8 +130,8 @@ class OwnErrors(ComparisonTest):
     @pytest.mark.long
     def test_a_script_that_only_the_node_knows(self):
         sha = self.node_of("a")("SCRIPT", "LOAD", COUNT + FAIL + " -- loaded directly")
-        self.assertEqual(self.c.pipeline([("EVALSHA", sha, 1, "a", DOWN)] * 3), [ReplyError(DOWN)] * 3)
-        self.assertEqual(self.c("GET", "a"), b"3")
+        self.assertEqual(self.c.pipeline([("EVALSHA", sha, 1, "a", DOWN)] * 3), [ReplyError("NOSCRIPT No matching script. Please use EVAL.")] * 3)
+        self.assertEqual([self.c("GET", "a"), self.c("SCRIPT", "EXISTS", sha)], [None, [0]])
 
 
 class WithoutModule(OwnErrors):

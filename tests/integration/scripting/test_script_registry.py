@@ -260,7 +260,9 @@ class Registry(TwoProxies):
         first.ok("FUNCTION", "LOAD", "REPLACE", LIBRARY % ("two", "odd", "redis.call('INCR', keys[1]) return redis.error_reply('ERR Function not found')"))
         self.cluster.primary_of(1)("FUNCTION", "FLUSH")  # simulates a restart without data
         self.assertEqual(second.pipeline([("FCALL", "first", 1, key) for key in keys + keys]), [1, 1, 2, 2])
-        self.assertEqual({library[1] for library in self.cluster.primary_of(1)("FUNCTION", "LIST")}, {b"one", b"two"})
+        with self.start_proxy({"workers": 1, **harness.unreachable_service()}).client() as c:
+            self.assertEqual(c("FCALL_RO", "first", 1, keys[1]).text[:19], "ERR Can not execute")
+            wait_until(lambda: {row[1] for row in self.cluster.primary_of(1)("FUNCTION", "LIST")} >= {b"one", b"two"}, what="the copy")
         self.assertError(second("FCALL", "nowhere", 1, keys[0]), "ERR Function not found")
         self.assertError(first("FCALL", "odd", 1, keys[0]), "ERR Function not found")
         self.assertEqual(first("GET", keys[0]), b"3", "a function that ran was called again")

@@ -10,7 +10,6 @@ from cross_slot_comparison import WARM_UP_CALLS, ComparisonTest, multi
 
 DRAW = "return {math.random(1000000000), math.random(1000000000)}"
 SEED = "math.randomseed(42) return math.random(1000000000)"
-FUNCTIONS_S = 0.15  # more than FUNCTIONS_US in proxy/scripting/registry.c
 IDLE_S = 0.3  # more than SAFE_IDLE_US in proxy/upstream/script_preload.c
 
 
@@ -124,20 +123,7 @@ class ScriptState(harness.ReferenceTest):
         c.ok("MSET", *(word for key in self.keys for word in (key, 1)))
         for result, expected in (("0", 0), ("#redis.call('KEYS', '*')", len(self.keys))):
             c.ok("FUNCTION", "LOAD", "REPLACE", library % result)
-            time.sleep(FUNCTIONS_S)
             self.assertEqual(other("FCALL", "f", 1, self.keys[0]), expected)
-
-    @pytest.mark.long
-    def test_a_library_with_state_causes_a_warning(self):
-        library = "#!lua name=state\nlocal n, seen = 0, {} n = 1 redis.register_function('state', function(keys) %s end)"
-        self.addCleanup(self.client(), "FUNCTION", "FLUSH")
-        for body, warns in (("n = n + 1", True), ("seen[keys[1]] = 1", True), ("table.insert(seen, 1)", True), ("local n = seen[n] n = 2", False)):
-            proxy = self.start_proxy(self.DIRECTIVES)
-            with proxy.client() as c:
-                harness.load_library(proxy)
-                c.ok("FUNCTION", "LOAD", "REPLACE", library % body)
-            proxy.stop()
-            self.assertEqual("changes its own variables" in proxy.log(), warns, body)
 
     def test_evalsha_with_a_large_argument_loads_its_script(self):
         c, text = self.client(), "return #ARGV[1]"

@@ -80,17 +80,17 @@ class ShardOutage(harness.ProxyTest):
     @pytest.mark.core
     @pytest.mark.long
     def test_a_function_call_depends_only_on_its_own_shard(self):
-        """The proxy lists the functions ten times per second. A slow command on another shard must not delay that."""
+        """The proxy checks the functions ten times per second. A slow command on another shard must not delay that."""
         self.client().ok("FUNCTION", "LOAD", "REPLACE", LIBRARY)
         for shard in range(3):
             c, node = self.connect(), self.cluster.primary_of(shard)
-            wanted = node.calls("function|list") + 5
+            wanted = node.calls("kw.libraries") + 5
 
             def has_refreshed():
                 c.ok("FCALL", "count", 1, self.cluster.key(shard))
-                return node.calls("function|list") >= wanted
+                return node.calls("kw.libraries") >= wanted
 
-            harness.wait_until(has_refreshed, 10, "five lists from the call's shard")
+            harness.wait_until(has_refreshed, 10, "five checks on the call's shard")
 
     def test_first_command_finds_a_responsive_shard(self):
         self.client().ok("FUNCTION", "LOAD", "REPLACE", LIBRARY)

@@ -53,8 +53,7 @@ class InternalCommands(ComparisonTest):
         text = CALL + " -- loaded directly"
         self.node("SCRIPT", "LOAD", text)
         digest = hashlib.sha1(text.encode()).hexdigest()
-        self.assertEqual(self.c("EVALSHA", digest, 1, "{b}", "PING"), b"PONG")
-        self.assertUnreachable(lambda *command: self.c("EVALSHA", digest, 1, "{b}", *command))
+        self.assertError(self.c("EVALSHA", digest, 1, "{b}", "PING"), "NOSCRIPT")
 
     def test_the_built_in_function_that_runs_a_command(self):
         harness.load_library(self.proxy)

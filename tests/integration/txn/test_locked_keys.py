@@ -328,15 +328,6 @@ class Retries(LockTest):
                 self.assertEqual(self.through_lock(self.a, (command,), ("SET", self.b, 1)), [b"OK", b"OK"])
                 self.assertEqual(self.c("KEYS", "*"), [self.b.encode()])
 
-    def test_script_that_hits_lock_midway_is_not_repeated(self):
-        """A script whose text the proxy does not know is forwarded as it is, without the cross-slot runtime."""
-        other = self.cluster.key(0, "other", 1)
-        self.lock(other)
-        for runs, call in enumerate(("call", "pcall"), 1):
-            sha = self.node("SCRIPT", "LOAD", "redis.call('INCR', KEYS[1]) return redis.%s('GET', ARGV[1])" % call)
-            self.assertError(self.c("EVALSHA", sha, 1, self.a, other), "LOCKED")
-            self.assertEqual(self.c("GET", self.a), b"%d" % runs)
-
     def test_a_script_with_its_own_locked_error_is_not_repeated(self):
         script = "return redis.error_reply('LOCKED ' .. redis.call('INCR', KEYS[1]) .. ' more seconds')"
         self.assertEqual(self.c("EVAL", script, 1, self.a).text, "LOCKED 1 more seconds")

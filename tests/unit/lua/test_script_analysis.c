@@ -184,12 +184,15 @@ static const char *const grammar[] = {
     "eKEYS[1]", "e@v", "e@v", "e@v", "eKEYS[2]", "eKEYS", "e@v[1]", "e'other'", "enil", "e{@e}", "e@v.x", "e(@e)", "e@e or @e",
     "e@e and @e", "eunpack(@e)", "eipairs(@e)", "etostring(@e)", "e@v(@l)", "efunction(@v, @v) @b end",
     "efunction(@v) return @l end", "efunction(...) return ... end", "eredis.call", "e@e .. @e", "e#@v",
+    "eKEYS[1] .. @e", "e@v .. ':' .. 1 + 1", "e'x' .. @v", "e@v .. 'x' == 1", "e#@v .. 'x'", "estring.format('%s:%s', @l)",
+    "estring.format(@e, @v)", "e'%s'", "e'x%s'", "esetmetatable({}, {__concat = function() return 'other' end})",
     "e'GET'", "e'MGET'", "eredis", "e@v.call", "eredis.pcall",
     "l@e", "l@e, @e",
     "sredis.call('GET', @v)", "sredis.call('MGET', @l)", "sredis.call('GET', @v[1])", "slocal @v = @e", "slocal @v, @v = @l",
     "s@v = @e", "s@v, @v = @l", "s@v, @v.x = @l", "s@v[1] = @e", "s@v(@l)", "s@v('MGET', @l)", "s@v('FLUSHDB')", "spcall(@l)",
     "slocal function @v(@v) @b end", "sfunction @v(@v, @v) @b end", "sdo @b end", "sif @e then @b else @b end",
     "sfor _ = 1, 2 do @b end", "sfor @v, @v in ipairs(@e) do @b end", "srepeat @b until @e", "stable.insert(@l)",
+    "sredis.call('GET', @v .. ':x')", "slocal @v = @v .. @e",
     "sredis.call(@e, @v)", "sredis.call('ECHO', @e)", "sdo return @l end",
     "slocal function f(@v, ...) return ... end redis.call('ECHO', f(@l))", "eunpack(keys)",
     "b@s;", "b@s; @s;", "b@s; @s; @s;",
@@ -221,7 +224,8 @@ static void generate(struct kw_str *out, const char *pattern, unsigned depth) {
  * position in KEYS that it has used as a key.
  */
 static const char runner[] =
-    "local text, undeclared, node_wide, hidden, computed, reads_keys = ...\n"
+    "local text, undeclared, node_wide, hidden, computed, reads_keys, unrelated = ...\n"
+    "local extended = {0, 0}\n"
     "local needed, declared, used, callback = {}, {}, {0, 0}, nil\n"
     "local function read(...) for i = 1, select('#', ...) do\n"
     "  if declared[select(i, ...) or 0] then needed[reads_keys] = true end\n"
@@ -234,6 +238,8 @@ static const char runner[] =
     "  for i = 1, name == 'GET' and 1 or name == 'MGET' and select('#', ...) or 0 do\n"
     "    local key = select(i, ...)\n"
     "    if key and not declared[key] then needed[undeclared] = true end\n"
+    "    local base = key and not declared[key] and (type(key) == 'string' and declared[key:sub(1, 1)] or 0)\n"
+    "    if base == 0 then needed[unrelated] = true elseif base then extended[base] = base end\n"
     "    if key and declared[key] then used[declared[key]] = declared[key] end\n"
     "  end\n"
     "  return 'reply'\n"
@@ -249,7 +255,7 @@ static const char runner[] =
     "run(assert(loadstring(text)))\n"
     "if callback then run(callback, keys('c', 'd'), {}) run(callback, keys('e', 'f'), {}) end\n"
     "local flags = 0 for flag in pairs(needed) do flags = flags + flag end\n"
-    "return flags, used[1] + used[2]";
+    "return flags, used[1] + used[2], extended[1] + extended[2]";
 
 static void push_with_listed_calls(lua_State *lua, const struct kw_str *text, const struct kw_script_facts *facts) {
     struct kw_str marked = {0};
@@ -270,9 +276,9 @@ static void test_covers_every_call_of_generated_scripts(void **state KW_UNUSED) 
     static const char *const patterns[] = {
         "local a, b, c, keys = KEYS[1], KEYS[2], function() end, KEYS @b",
         "local b, c = nil, {} redis.register_function('f', function(keys) local KEYS, a = keys, keys[1] @b end)"};
-    static const unsigned checked[] = {KW_SCRIPT_UNDECLARED_KEYS, KW_SCRIPT_NODE_WIDE, KW_SCRIPT_HIDDEN_CALLS,
-                                       KW_SCRIPT_COMPUTED_CALLS, KW_SCRIPT_READS_KEYS};
-    unsigned ever_needed = 0, safe = 0, partly_used = 0;
+    static const unsigned checked[] = {KW_SCRIPT_UNDECLARED_KEYS, KW_SCRIPT_NODE_WIDE,  KW_SCRIPT_HIDDEN_CALLS,
+                                       KW_SCRIPT_COMPUTED_CALLS,  KW_SCRIPT_READS_KEYS, KW_SCRIPT_UNRELATED_KEYS};
+    unsigned ever_needed = 0, safe = 0, partly_used = 0, proven = 0;
     lua_State *lua = luaL_newstate();
     luaL_openlibs(lua);
     assert_int_equal(luaL_loadstring(lua, runner), 0);
@@ -284,54 +290,25 @@ static void test_covers_every_call_of_generated_scripts(void **state KW_UNUSED) 
         lua_pushvalue(lua, 1);
         push_with_listed_calls(lua, &text, &facts);
         for (size_t n = 0; n < KW_ARRAY_LEN(checked); n++) lua_pushinteger(lua, checked[n]);
-        if (lua_pcall(lua, 1 + KW_ARRAY_LEN(checked), 2, 0) != 0) fail_msg("%s: %s", lua_tostring(lua, -1), text.data);
-        unsigned needed = (unsigned)lua_tointeger(lua, -2), used = (unsigned)lua_tointeger(lua, -1);
+        if (lua_pcall(lua, 1 + KW_ARRAY_LEN(checked), 3, 0) != 0) fail_msg("%s: %s", lua_tostring(lua, -1), text.data);
+        unsigned needed = (unsigned)lua_tointeger(lua, -3), used = (unsigned)lua_tointeger(lua, -2);
+        unsigned extended = facts.flags & KW_SCRIPT_UNRELATED_KEYS ? 0 : (unsigned)lua_tointeger(lua, -1);
+        if (extended & ~facts.extended_keys) fail_msg("another key is extended in: %s", text.data);
+        proven += extended != 0;
         if (used & facts.unused_keys) fail_msg("an unused key is used in: %s", text.data);
         partly_used += used && facts.unused_keys & 3;
         if (needed & ~facts.flags) fail_msg("%u instead of %u for: %s", facts.flags, needed, text.data);
         safe += !(facts.flags & KW_SCRIPT_UNDECLARED_KEYS);
         ever_needed |= needed;
-        lua_pop(lua, 2);
+        lua_pop(lua, 3);
         kw_script_facts_deinit(&facts);
         kw_str_deinit(&text);
     }
     lua_close(lua);
     assert_in_range(safe, SCRIPTS / 5, SCRIPTS);
+    assert_in_range(proven, SCRIPTS / 200, SCRIPTS);
     assert_in_range(partly_used, SCRIPTS / 100, SCRIPTS);
     for (size_t n = 0; n < KW_ARRAY_LEN(checked); n++) assert_true(ever_needed & checked[n]);
-}
-
-/* The other scripts must keep running unchanged. */
-static void test_finds_errors_that_can_imitate_a_rejection(void **state) {
-    (void)state;
-    static const struct {
-        bool can_imitate;
-        const char *text;
-    } errors[] = {
-        {false, "return redis.error_reply('ERR no such job: ' .. ARGV[1])"},
-        {false, "return {err = 'CLUSTER'}"},
-        {false,
-         "local ok, err = pcall(f) local reply = redis.pcall('GET', KEYS[1]) if reply.err then return reply end"},
-        {false, "local job = cmsgpack.unpack(ARGV[1]) return {job[1]} or cjson.encode(job)"},
-        {false, "local t = {} for i = 1, 3 do t[i] = ARGV[i] t[#t + 1] = 1 end return t"},
-        {false, "local t = {} t[ARGV[1]] = 1 local function f() return {t} end return f()"},
-        {true, "local job = cmsgpack.unpack(ARGV[1]) return job[1]"},
-        {true, "local function f() return 1, cjson.decode(ARGV[1]) end local a, b = f() return b"},
-        {true, "local function set(t) t['e' .. 'rr'] = ARGV[1] end local t = {} set(t) return t"},
-        {false, "redis.setresp(3) return redis.call('HGETALL', KEYS[1])"},
-        {true, "redis.setresp(3) return redis.call('HGETALL', KEYS[1]).map"},
-        {true, "return rawset({}, ARGV[2], ARGV[1])"},
-        {true, "return redis[ARGV[2]](ARGV[1])"},
-        {true, "return {err = 'CLUSTER' .. ARGV[1]}"},
-        {true, "return redis.error_reply '-MOVED 1 a:1'"},
-        {true, "return ARGV[2] or cmsgpack.unpack(ARGV[1])"},
-    };
-    for (size_t i = 0; i < KW_ARRAY_LEN(errors); i++) {
-        struct kw_script_facts facts;
-        kw_script_facts_init(&facts, kw_arg_of(errors[i].text), false);
-        if (!!(facts.flags & KW_SCRIPT_IMITATES_REJECTION) != errors[i].can_imitate) fail_msg("%s", errors[i].text);
-        kw_script_facts_deinit(&facts);
-    }
 }
 
 int main(void) {
@@ -339,7 +316,6 @@ int main(void) {
         cmocka_unit_test(test_classifies_key_use),
         cmocka_unit_test(test_finds_the_keys_that_commands_use),
         cmocka_unit_test(test_protects_the_globals_that_wrappers_replace),
-        cmocka_unit_test(test_finds_errors_that_can_imitate_a_rejection),
         cmocka_unit_test(test_handles_any_substring),
         cmocka_unit_test(test_limits_its_work),
         cmocka_unit_test(test_covers_every_call_of_generated_scripts),

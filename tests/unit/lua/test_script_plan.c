@@ -37,6 +37,10 @@ static const struct kw_user *user_named(const char *name) {
     return users->list[i];
 }
 
+static bool is_guarded(struct kw_script_plan plan) {
+    return plan.checks_permissions || plan.guards_node || plan.protects_globals || plan.moved_keys;
+}
+
 /* Plans a call with one key. `text` is NULL for a script that the proxy does not have. */
 static struct kw_script_plan plan(const char *text, const char *key, struct kw_script_context context) {
     struct kw_script_facts facts = {0};
@@ -48,7 +52,7 @@ static struct kw_script_plan plan(const char *text, const char *key, struct kw_s
     context.key_count = context.arg_count = 1;
     struct kw_script_plan result = kw_script_plan(&context);
     if (text && !context.ns && !context.user->restricts_scripts && kw_script_needs_no_plan(&facts, 1))
-        assert_false(result.is_replaced || result.may_leave_slot || result.names);
+        assert_false(is_guarded(result) || result.may_leave_slot || result.names);
     kw_script_facts_deinit(&facts);
     return result;
 }
@@ -140,8 +144,7 @@ static void test_translates_names_only_where_a_family_can_matter(void **state KW
     assert_int_equal(PLAN(DECLARED, "a:1:x", .ns = &ns, .has_module = true).names, KEYS);
     assert_int_equal(PLAN(UNDECLARED, "x", .ns = &ns, .has_module = true).names, MODULE);
     assert_int_equal(PLAN(UNDECLARED, "x", .ns = &other, .has_module = true).names, LUA);
-    assert_int_equal(PLAN(FUNCTION(DECLARED), "a:1:x", .ns = &ns, .has_module = true, .is_function = true).names, LUA);
-    assert_int_equal(PLAN(NULL, "x", .ns = &ns, .has_module = true).names, LUA);
+    assert_int_equal(PLAN(FUNCTION(DECLARED), "a:1:x", .ns = &ns, .has_module = true, .is_function = true).names, KEYS);
     kw_families_free(separate);
     kw_families_free(overlapping);
 }
@@ -163,27 +166,27 @@ static void test_skips_the_acl_preamble_only_with_proof(void **state KW_UNUSED) 
         {true, "app:1", "rawset(table, 'concat', table.insert) table.concat(KEYS, 'x') " DECLARED},
         {true, "app:1", "#!other\n" DECLARED},
         {true, "app:1", UNDECLARED},
-        {true, "app:1", NULL},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(calls); i++) {
         struct kw_script_plan result = PLAN(calls[i].text, calls[i].key, .user = user_named("app"));
         if (!result.is_replaced || result.checks_permissions != calls[i].is_checked) fail_msg("call %zu", i);
     }
-    assert_true(PLAN(FUNCTION(DECLARED), "app:1", .user = user_named("app"), .is_function = true).checks_permissions);
+    assert_false(PLAN(FUNCTION(DECLARED), "app:1", .user = user_named("app"), .is_function = true).is_replaced);
+    assert_true(PLAN(FUNCTION(DECLARED), "other", .user = user_named("app"), .is_function = true).checks_permissions);
 }
 
 static void test_guards_the_node_unless_the_script_can_leave_it(void **state KW_UNUSED) {
     assert_true(PLAN(NODE_WIDE, "a", .is_fenced = true).guards_node);
     assert_true(PLAN(NODE_WIDE, "a", .lacks_module = true).guards_node);
-    assert_false(PLAN(NODE_WIDE, "a", .has_module = true).is_replaced);
-    assert_false(PLAN(NODE_WIDE, "a", .ns = kw_namespace_get(3)).is_replaced);
+    assert_false(is_guarded(PLAN(NODE_WIDE, "a", .has_module = true)));
+    assert_false(is_guarded(PLAN(NODE_WIDE, "a", .ns = kw_namespace_get(3))));
 }
 
 static void test_keeps_database_0_from_the_others(void **state KW_UNUSED) {
     assert_true(PLAN(UNDECLARED, "{a}", .lacks_module = true).guards_names);
     assert_true(PLAN(UNDECLARED, "{a}", .is_fenced = true).guards_names);
-    assert_false(PLAN(UNDECLARED, "{a}", .has_module = true).is_replaced); /* the module checks the names */
-    assert_false(PLAN(DECLARED, "a", .lacks_module = true).is_replaced);
+    assert_false(is_guarded(PLAN(UNDECLARED, "{a}", .has_module = true))); /* the module checks the names */
+    assert_false(is_guarded(PLAN(DECLARED, "a", .lacks_module = true)));
     assert_false(PLAN(FUNCTION(UNDECLARED), "{a}", .is_function = true, .lacks_module = true).is_replaced);
     assert_true(PLAN(FUNCTION(UNDECLARED), "x{db3q}", .is_function = true, .lacks_module = true).guards_names);
     assert_true(PLAN(FUNCTION(UNDECLARED), "x{db3q}", .is_function = true).may_leave_slot);
@@ -200,8 +203,37 @@ static void test_lets_a_script_leave_its_slot(void **state KW_UNUSED) {
     assert_true(PLAN(FUNCTION(UNDECLARED), "{a}", .is_function = true).may_leave_slot);
     assert_true(PLAN("redis.call('move', KEYS[1], 1)", "a", .ns = kw_namespace_get(3)).may_leave_slot);
     assert_true(PLAN(FUNCTION(NODE_WIDE), "{a}", .is_function = true).may_leave_slot);
-    assert_true(PLAN(NULL, "{a}", .may_exist = true).may_leave_slot);
     assert_false(PLAN(NULL, "a", .has_module = true).may_leave_slot);
+}
+
+static void test_marks_every_call_that_could_be_resent(void **state KW_UNUSED) {
+    assert_true(PLAN("return 1", "a", .has_module = true).marks_errors);
+    assert_false(PLAN("return 1", "a", .is_queued = true).is_replaced);
+    assert_true(PLAN("return 1 end", "a", .has_module = true).needs_bundle);
+    assert_true(PLAN(NULL, "a", .is_queued = true).is_replaced);
+    assert_false(PLAN(FUNCTION(DECLARED), "a", .is_function = true).is_replaced); /* the runner marks it */
+    assert_true(PLAN(FUNCTION(DECLARED), "a", .is_function = true, .needs_script = true).marks_errors);
+    assert_true(PLAN(FUNCTION(UNDECLARED), "a", .is_function = true).marks_errors);
+}
+
+#define SUFFIXED "local key = KEYS[1] .. ':' .. ARGV[1] return redis.call('incr', key)"
+
+static void test_keeps_a_suffixed_key_in_the_slot_of_its_hash_tag(void **state KW_UNUSED) {
+    char why[128];
+    struct kw_families *families = kw_families_new("a a:{*}:*", why, sizeof(why));
+    const struct kw_namespace ns = {.families = families};
+    assert_false(PLAN(SUFFIXED, "x{a}", .has_module = true).may_leave_slot);
+    assert_false(PLAN(SUFFIXED, "x{a}", .ns = &ns, .has_module = true).may_leave_slot);
+    assert_false(PLAN(FUNCTION(SUFFIXED), "x{a}", .is_function = true, .has_module = true).is_replaced);
+    assert_false(
+        PLAN("redis.call('get', string.format('%s:%d', KEYS[1], 1))", "{a}", .has_module = true).may_leave_slot);
+    assert_true(PLAN(SUFFIXED, "a:{a}", .ns = &ns, .has_module = true).may_leave_slot);
+    assert_true(PLAN(SUFFIXED, "x", .has_module = true).may_leave_slot);
+    assert_true(PLAN(SUFFIXED, "x{a", .has_module = true).may_leave_slot);
+    assert_true(PLAN(SUFFIXED, "x{}{a}", .has_module = true).may_leave_slot);
+    assert_true(PLAN("redis.call('get', ARGV[1] .. KEYS[1])", "{a}", .has_module = true).may_leave_slot);
+    assert_true(PLAN("setmetatable({}, {}) " SUFFIXED, "{a}", .has_module = true).may_leave_slot);
+    kw_families_free(families);
 }
 
 int main(void) {
@@ -212,6 +244,8 @@ int main(void) {
         cmocka_unit_test(test_guards_the_node_unless_the_script_can_leave_it),
         cmocka_unit_test(test_keeps_database_0_from_the_others),
         cmocka_unit_test(test_lets_a_script_leave_its_slot),
+        cmocka_unit_test(test_marks_every_call_that_could_be_resent),
+        cmocka_unit_test(test_keeps_a_suffixed_key_in_the_slot_of_its_hash_tag),
     };
     return cmocka_run_group_tests(tests, parse_users, free_users);
 }

@@ -1,0 +1,759 @@
+/*
+ * Parses Lua 5.1 (section 8 of the reference manual) into events. To parse a function twice, or to retry a statement
+ * that is no lazy initialization after all, the parser returns to a saved position.
+ */
+#include "lua/client_scripts/flow_graph.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/hash.h"
+#include "lua/client_scripts/shebang.h"
+#include "lua/client_scripts/token.h"
+
+enum { DEPTH_MAX = 200 /* as in Lua */, STEPS_PER_TOKEN = 32, BYTES_PER_STEP = 4 };
+
+struct position {
+    struct kw_lua_scan scan;
+    struct kw_lua_token token;
+    unsigned line;
+    uint64_t hash; /* of the tokens since the start of the current lazy initialization */
+};
+
+/* What `return` may do in the current body. */
+enum returns { RETURNS_ANY, RETURNS_NEVER, RETURNS_NOTHING, RETURNS_NAME };
+
+/* What the parser knows about the body that it is in. */
+struct context {
+    unsigned body, previous;
+    unsigned function;        /* the body of the enclosing function */
+    unsigned blocks, settled; /* the open blocks, and `previous` before the outermost */
+    bool has_returned;
+    enum returns returns;
+};
+
+struct parser {
+    struct kw_flow_graph *graph;
+    const struct kw_flow_set *ordinary;
+    const char *text;
+    struct position at;
+    struct context in;
+    struct kw_str scope; /* owned; the indexes of the variables in scope, innermost last */
+    unsigned depth;
+    unsigned lazy_body; /* the innermost lazy initialization, or 0 */
+    bool is_open;       /* the current lazy initialization depends on the call that runs it, or affects that call */
+};
+
+/* An expression that may turn out to be the target of an assignment. */
+struct target {
+    unsigned variable, table, field;
+};
+
+/* ---- The graph */
+
+static unsigned append(struct kw_str *array, const void *item, size_t size) {
+    kw_str_append(array, item, size);
+    return (unsigned)(array->len / size) - 1;
+}
+
+#define APPEND(array, type, ...) append(&(array), &(type){__VA_ARGS__}, sizeof(type))
+
+unsigned kw_flow_graph_add_nodes(struct kw_flow_graph *graph, unsigned count) {
+    unsigned first = KW_FLOW_COUNT(graph->nodes, struct kw_flow_set);
+    while (count-- > 0) APPEND(graph->nodes, struct kw_flow_set, 0);
+    return first;
+}
+
+unsigned kw_flow_graph_add_object(struct kw_flow_graph *graph, struct kw_flow_object object) {
+    return append(&graph->objects, &object, sizeof(object));
+}
+
+unsigned kw_flow_graph_field(struct kw_flow_graph *graph, struct kw_arg name) {
+    const struct kw_arg *names = (const struct kw_arg *)graph->fields.data;
+    for (unsigned i = KW_FLOW_PROTOTYPE_FIELD + 1; i < KW_FLOW_COUNT(graph->fields, struct kw_arg); i++, graph->steps++)
+        if (kw_arg_same(names[i], name)) return i;
+    return append(&graph->fields, &name, sizeof(name));
+}
+
+bool kw_flow_graph_set_has(const struct kw_flow_set *set, unsigned item) {
+    for (unsigned i = 0; i < set->count; i++)
+        if (set->items[i] == item) return true;
+    return false;
+}
+
+void kw_flow_graph_set_append(struct kw_flow_set *set, unsigned item) {
+    bool is_full = !(set->count & (set->count - 1)); /* its capacity is a power of two */
+    if (is_full) set->items = kw_realloc(set->items, (set->count ? 2 * (size_t)set->count : 1) * sizeof(*set->items));
+    set->items[set->count++] = item;
+}
+
+static unsigned emit(struct parser *p, struct kw_flow_event event) {
+    event.body = p->in.body;
+    event.line = p->at.line;
+    event.previous = p->in.previous;
+    return append(&p->graph->events, &event, sizeof(event));
+}
+
+#define EMIT(p, kind, ...) emit(p, (struct kw_flow_event){.operation = KW_FLOW_##kind, __VA_ARGS__})
+
+static bool is_load(const struct parser *p) {
+    return kw_flow_graph_body(p->graph, p->in.body)->is_load;
+}
+
+static unsigned new_node(struct parser *p) {
+    return kw_flow_graph_add_nodes(p->graph, 1);
+}
+
+static void copy(struct parser *p, unsigned to, unsigned from) {
+    if (to && from) EMIT(p, COPY, .to = to, .from = from);
+}
+
+static unsigned get_field(struct parser *p, unsigned table, unsigned field) {
+    unsigned node = table ? new_node(p) : 0;
+    if (table) EMIT(p, GET, .to = node, .from = table, .field = field);
+    return node;
+}
+
+static unsigned create(struct parser *p, struct kw_flow_object object) {
+    unsigned node = new_node(p);
+    EMIT(p, NEW, .to = node, .from = kw_flow_graph_add_object(p->graph, object));
+    return node;
+}
+
+/* ---- Tokens */
+
+/* Every loop stops at the end of the text. */
+static void stop(struct parser *p) {
+    p->graph->is_invalid |= !kw_flow_graph_is_exhausted(p->graph);
+    p->at.scan.at = p->at.scan.end;
+    p->at.token = (struct kw_lua_token){KW_LUA_END, p->at.scan.end, 0};
+}
+
+static void advance(struct parser *p) {
+    struct position *at = &p->at;
+    const char *previous = at->token.data;
+    at->hash = at->hash * 31 + kw_hash_crc32(0, at->token.data, at->token.len);
+    at->token = kw_lua_token_next_whole(&at->scan);
+    p->graph->steps += STEPS_PER_TOKEN + (size_t)(at->scan.at - previous) / BYTES_PER_STEP;
+    for (; previous < at->token.data; previous++) at->line += *previous == '\n';
+    if (at->scan.is_unterminated || p->graph->is_invalid || kw_flow_graph_is_exhausted(p->graph)) stop(p);
+}
+
+#define IS_AT(p, ...) kw_lua_token_is_one_of(&(p)->at.token, (const char *const[]){__VA_ARGS__, NULL})
+
+static bool take(struct parser *p, const char *word) {
+    if (!kw_lua_token_is(&p->at.token, word)) return false;
+    advance(p);
+    return true;
+}
+
+static void expect(struct parser *p, const char *word) {
+    if (!take(p, word)) stop(p);
+}
+
+static struct kw_arg take_text(struct parser *p) {
+    struct kw_arg text = {p->at.token.data, p->at.token.len};
+    advance(p);
+    return text;
+}
+
+static struct kw_arg take_name(struct parser *p) {
+    if (p->at.token.kind != KW_LUA_NAME) stop(p);
+    return take_text(p);
+}
+
+static bool is_before(const struct parser *p, enum kw_lua_kind kind, const char *symbol) {
+    if (p->at.token.kind != kind) return false;
+    struct kw_lua_scan ahead = p->at.scan;
+    struct kw_lua_token next = kw_lua_token_next_whole(&ahead);
+    return kw_lua_token_is(&next, symbol);
+}
+
+static bool is_at_end_of_block(const struct parser *p) {
+    return p->at.token.kind == KW_LUA_END || IS_AT(p, "end", "else", "elseif", "until");
+}
+
+/* ---- Variables and lists */
+
+static unsigned declare(struct parser *p, struct kw_arg name, unsigned value) {
+    unsigned node = new_node(p),
+             variable = APPEND(p->graph->variables, struct kw_flow_variable, name, node, p->in.body);
+    (void)append(&p->scope, &variable, sizeof(variable));
+    copy(p, node, value);
+    return variable;
+}
+
+static unsigned find_variable(struct parser *p, struct kw_arg name) {
+    const unsigned *scope = (const unsigned *)p->scope.data;
+    for (unsigned i = KW_FLOW_COUNT(p->scope, unsigned); i > 0; i--, p->graph->steps++)
+        if (kw_arg_same(kw_flow_graph_variable(p->graph, scope[i - 1])->name, name)) return scope[i - 1];
+    return 0;
+}
+
+static bool is_lasting(const struct parser *p, unsigned variable) {
+    return variable && kw_flow_graph_body(p->graph, kw_flow_graph_variable(p->graph, variable)->body)->is_load;
+}
+
+/* Returns true if other bodies can see the variable between calls. */
+static bool is_shared(const struct parser *p, unsigned variable) {
+    return is_lasting(p, variable) && kw_flow_graph_variable(p->graph, variable)->body != p->in.body;
+}
+
+static unsigned read_target(struct parser *p, struct target target) {
+    if (!target.variable) return get_field(p, target.table, target.field);
+    if (is_shared(p, target.variable)) EMIT(p, READ, .from = target.variable);
+    return kw_flow_graph_variable(p->graph, target.variable)->node;
+}
+
+static void write_target(struct parser *p, struct target target, unsigned value) {
+    if (target.table) EMIT(p, SET, .to = target.table, .from = value, .field = target.field);
+    if (!target.variable) return;
+    copy(p, kw_flow_graph_variable(p->graph, target.variable)->node, value);
+    if (is_shared(p, target.variable)) p->in.previous = EMIT(p, WRITE, .to = target.variable);
+}
+
+static void push(struct kw_str *list, struct kw_flow_value value) {
+    (void)append(list, &value, sizeof(value));
+}
+
+static unsigned nth_value(const struct kw_str *list, unsigned nth) {
+    const struct kw_flow_value *values = (const struct kw_flow_value *)list->data;
+    unsigned count = KW_FLOW_COUNT(*list, struct kw_flow_value);
+    if (nth < count) return values[nth].node;
+    if (count == 0 || !values[count - 1].expands) return 0;
+    unsigned further = nth - count + 1;
+    return values[count - 1].node + (further < KW_FLOW_RESULTS ? further : KW_FLOW_RESULTS - 1);
+}
+
+/* Frees the arguments, and returns the first result's node. */
+static unsigned call(struct parser *p, struct kw_flow_event event, struct kw_str *arguments) {
+    event.to = kw_flow_graph_add_nodes(p->graph, KW_FLOW_RESULTS);
+    event.first_argument = KW_FLOW_COUNT(p->graph->values, struct kw_flow_value);
+    event.argument_count = KW_FLOW_COUNT(*arguments, struct kw_flow_value);
+    if (arguments->len) kw_str_append(&p->graph->values, arguments->data, arguments->len);
+    kw_str_deinit(arguments);
+    p->in.previous = emit(p, event);
+    return event.to;
+}
+
+/* ---- Expressions */
+
+static struct kw_flow_value parse_expression(struct parser *p);
+static void parse_block(struct parser *p);
+
+static void parse_list(struct parser *p, struct kw_str *list) {
+    do push(list, parse_expression(p));
+    while (take(p, ","));
+}
+
+static unsigned parse_body(struct parser *p, bool runs_at_load, bool is_method) {
+    struct kw_flow_graph *graph = p->graph;
+    const struct context outer = p->in;
+    size_t scope = p->scope.len;
+    struct kw_flow_body body = {.is_load = runs_at_load,
+                                .first_parameter = KW_FLOW_COUNT(graph->variables, struct kw_flow_variable),
+                                .varargs = new_node(p),
+                                .results = kw_flow_graph_add_nodes(graph, KW_FLOW_RESULTS)};
+    unsigned index = append(&graph->bodies, &body, sizeof(body));
+    p->in = (struct context){.body = index, .function = index};
+    if (is_method) declare(p, kw_arg_of("self"), 0);
+    expect(p, "(");
+    while (p->at.token.kind == KW_LUA_NAME) {
+        declare(p, take_name(p), 0);
+        (void)take(p, ",");
+    }
+    kw_flow_graph_body(graph, index)->parameter_count = (unsigned)((p->scope.len - scope) / sizeof(unsigned));
+    if (take(p, "...")) {
+        unsigned table = create(p, (struct kw_flow_object){.is_lasting = runs_at_load});
+        EMIT(p, SET, .to = table, .from = body.varargs, .field = KW_FLOW_ITEM_FIELD);
+        declare(p, kw_arg_of("arg"), table);
+    }
+    expect(p, ")");
+    parse_block(p);
+    expect(p, "end");
+    if (!p->in.has_returned) kw_flow_graph_body(graph, index)->certain = p->in.previous;
+    p->scope.len = scope;
+    p->in = outer;
+    return index;
+}
+
+static unsigned parse_function(struct parser *p, bool is_method) {
+    const struct position start = p->at;
+    struct kw_flow_object function = {.is_lasting = is_load(p)};
+    if (function.is_lasting) {
+        function.load_body = parse_body(p, true, is_method);
+        p->at = start;
+    }
+    function.call_body = parse_body(p, false, is_method);
+    return create(p, function);
+}
+
+/* Parses what follows "[". */
+static unsigned parse_index(struct parser *p) {
+    unsigned field = is_before(p, KW_LUA_NUMBER, "]") ? KW_FLOW_ITEM_FIELD : KW_FLOW_ANY_FIELD;
+    if (is_before(p, KW_LUA_STRING, "]") && !memchr(p->at.token.data, '\\', p->at.token.len))
+        field = kw_flow_graph_field(p->graph, (struct kw_arg){p->at.token.data, p->at.token.len});
+    (void)parse_expression(p);
+    expect(p, "]");
+    return field;
+}
+
+static unsigned parse_table(struct parser *p) {
+    unsigned table = create(p, (struct kw_flow_object){.is_lasting = is_load(p)});
+    expect(p, "{");
+    while (!IS_AT(p, "}")) {
+        unsigned field = KW_FLOW_ITEM_FIELD;
+        if (take(p, "[")) {
+            field = parse_index(p);
+            expect(p, "=");
+        } else if (is_before(p, KW_LUA_NAME, "=")) {
+            field = kw_flow_graph_field(p->graph, take_name(p));
+            advance(p);
+        }
+        struct kw_flow_value value = parse_expression(p);
+        for (unsigned i = 0; value.node && i < (value.expands ? KW_FLOW_RESULTS : 1); i++)
+            EMIT(p, SET, .to = table, .from = value.node + i, .field = field);
+        if (!take(p, ",") && !take(p, ";")) break;
+    }
+    expect(p, "}");
+    return table;
+}
+
+static void parse_arguments(struct parser *p, struct kw_str *arguments) {
+    if (take(p, "(")) {
+        if (!IS_AT(p, ")")) parse_list(p, arguments);
+        expect(p, ")");
+    } else if (IS_AT(p, "{")) {
+        push(arguments, (struct kw_flow_value){.node = parse_table(p)});
+    } else {
+        if (p->at.token.kind != KW_LUA_STRING) stop(p);
+        push(arguments, (struct kw_flow_value){0});
+        advance(p);
+    }
+}
+
+/* A server rejects every assignment to a global, so that is no target. */
+static struct kw_flow_value parse_name(struct parser *p, struct target *target) {
+    struct kw_arg name = take_name(p);
+    *target = (struct target){.variable = find_variable(p, name)};
+    if (target->variable) {
+        /* Bodies are numbered in the order of the text, so this is a variable of the call that runs it. */
+        const struct kw_flow_variable *variable = kw_flow_graph_variable(p->graph, target->variable);
+        p->is_open |= !is_lasting(p, target->variable) && variable->body < p->lazy_body;
+        return (struct kw_flow_value){0};
+    }
+    unsigned node = new_node(p);
+    EMIT(p, GLOBAL, .to = node, .field = kw_flow_graph_field(p->graph, name));
+    return (struct kw_flow_value){.node = node};
+}
+
+/* Returns the value of what parse_prefix() has left unread. */
+static struct kw_flow_value resolve(struct parser *p, struct kw_flow_value value, struct target target) {
+    return target.variable || target.table ? (struct kw_flow_value){.node = read_target(p, target)} : value;
+}
+
+/* Parses a variable or a parenthesized expression, and the fields and calls that follow it. */
+static struct kw_flow_value parse_prefix(struct parser *p, struct target *target) {
+    struct kw_flow_value value;
+    *target = (struct target){0};
+    if (take(p, "(")) {
+        value = (struct kw_flow_value){.node = parse_expression(p).node};
+        expect(p, ")");
+    } else {
+        value = parse_name(p, target);
+    }
+    while (IS_AT(p, ".", "[", ":", "(", "{") || p->at.token.kind == KW_LUA_STRING) {
+        unsigned node = resolve(p, value, *target).node;
+        value = (struct kw_flow_value){0};
+        *target = (struct target){0};
+        if (take(p, ".")) {
+            *target = (struct target){.table = node, .field = kw_flow_graph_field(p->graph, take_name(p))};
+        } else if (take(p, "[")) {
+            *target = (struct target){.table = node, .field = parse_index(p)};
+        } else {
+            struct kw_flow_event event = {.operation = KW_FLOW_CALL, .from = node};
+            struct kw_str arguments = {0};
+            if (take(p, ":")) {
+                event.operation = KW_FLOW_METHOD;
+                event.field = kw_flow_graph_field(p->graph, take_name(p));
+                event.from = get_field(p, node, event.field);
+                push(&arguments, (struct kw_flow_value){.node = node});
+            }
+            parse_arguments(p, &arguments);
+            value = (struct kw_flow_value){call(p, event, &arguments), true};
+        }
+    }
+    return value;
+}
+
+static struct kw_flow_value parse_operand(struct parser *p) {
+    if (IS_AT(p, "{")) return (struct kw_flow_value){.node = parse_table(p)};
+    if (take(p, "function")) return (struct kw_flow_value){.node = parse_function(p, false)};
+    if (take(p, "...")) {
+        unsigned first = kw_flow_graph_add_nodes(p->graph, KW_FLOW_RESULTS);
+        p->is_open |= p->in.function < p->lazy_body;
+        for (unsigned i = 0; i < KW_FLOW_RESULTS; i++)
+            copy(p, first + i, kw_flow_graph_body(p->graph, p->in.function)->varargs);
+        return (struct kw_flow_value){first, true};
+    }
+    if (p->at.token.kind == KW_LUA_STRING || p->at.token.kind == KW_LUA_NUMBER || IS_AT(p, "nil", "true", "false")) {
+        advance(p);
+        return (struct kw_flow_value){0};
+    }
+    struct target target;
+    struct kw_flow_value value = parse_prefix(p, &target);
+    return resolve(p, value, target);
+}
+
+/* Parses operands with any operators but `and` and `or`. Their result is no table, so precedence does not matter. */
+static struct kw_flow_value parse_operation(struct parser *p) {
+    for (bool is_plain = true;; is_plain = false) {
+        for (; IS_AT(p, "not", "#", "-"); is_plain = false) advance(p);
+        struct kw_flow_value value = parse_operand(p);
+        if (!IS_AT(p, "..", "==", "~=", "+", "-", "*", "/", "%", "^", "<", "<=", ">", ">="))
+            return is_plain ? value : (struct kw_flow_value){0};
+        advance(p);
+    }
+}
+
+/* The left operand of `and` is the result only if it is nil or false. */
+static struct kw_flow_value parse_expression(struct parser *p) {
+    if (++p->depth > DEPTH_MAX) stop(p);
+    struct kw_flow_value value = p->graph->is_invalid ? (struct kw_flow_value){0} : parse_operation(p);
+    if (IS_AT(p, "and", "or")) {
+        unsigned certain = p->in.previous, result = new_node(p);
+        for (; IS_AT(p, "and", "or"); value = parse_operation(p)) {
+            if (IS_AT(p, "or")) copy(p, result, value.node);
+            advance(p);
+            p->in.previous = certain;
+        }
+        copy(p, result, value.node);
+        value = (struct kw_flow_value){.node = result};
+        p->in.previous = certain;
+    }
+    p->depth--;
+    return value;
+}
+
+/* ---- Statements */
+
+/* A block may not run, so the events after it cannot rely on it. */
+struct block {
+    size_t scope;
+    unsigned previous;
+};
+
+static struct block open_block(struct parser *p) {
+    if (p->in.blocks++ == 0) p->in.settled = p->in.previous;
+    return (struct block){p->scope.len, p->in.previous};
+}
+
+static void close_block(struct parser *p, struct block block) {
+    p->in.blocks--;
+    p->scope.len = block.scope;
+    p->in.previous = block.previous;
+}
+
+static void parse_scope(struct parser *p) {
+    struct block block = open_block(p);
+    parse_block(p);
+    close_block(p, block);
+}
+
+/* Parses the names of a `local` or `for` statement and their values. The names are not in scope for those. */
+static void parse_declaration(struct parser *p, bool is_loop) {
+    struct kw_str names = {0}, values = {0};
+    do APPEND(names, struct kw_arg, .data = p->at.token.data, .len = p->at.token.len);
+    while (take_name(p).len && take(p, ","));
+    bool iterates = is_loop && take(p, "in");
+    if (iterates || take(p, "=")) parse_list(p, &values);
+    if (iterates) {
+        struct kw_flow_event event = {.operation = KW_FLOW_CALL, .from = nth_value(&values, 0)};
+        struct kw_str arguments = {0};
+        push(&arguments, (struct kw_flow_value){.node = nth_value(&values, 1)});
+        kw_str_clear(&values);
+        push(&values, (struct kw_flow_value){call(p, event, &arguments), true});
+    }
+    for (unsigned i = 0; i < KW_FLOW_COUNT(names, struct kw_arg); i++)
+        declare(p, ((const struct kw_arg *)names.data)[i], nth_value(&values, i));
+    kw_str_deinit(&names);
+    kw_str_deinit(&values);
+}
+
+/* Parses an assignment or a call. */
+static void parse_assignment(struct parser *p) {
+    struct kw_str targets = {0}, values = {0};
+    do {
+        struct target target;
+        bool is_call = parse_prefix(p, &target).expands;
+        if (is_call) kw_flow_graph_event(p->graph, p->in.previous)->to = 0; /* its results are unused */
+        (void)append(&targets, &target, sizeof(target));
+    } while (take(p, ","));
+    if (take(p, "=")) {
+        parse_list(p, &values);
+        for (unsigned i = 0; i < KW_FLOW_COUNT(targets, struct target); i++)
+            write_target(p, ((const struct target *)targets.data)[i], nth_value(&values, i));
+    }
+    kw_str_deinit(&targets);
+    kw_str_deinit(&values);
+}
+
+static void parse_function_statement(struct parser *p) {
+    struct target target;
+    struct kw_flow_value value = parse_name(p, &target);
+    bool is_method = false;
+    while (!is_method && IS_AT(p, ".", ":")) {
+        is_method = IS_AT(p, ":");
+        advance(p);
+        unsigned table = resolve(p, value, target).node;
+        value = (struct kw_flow_value){0};
+        target = (struct target){.table = table, .field = kw_flow_graph_field(p->graph, take_name(p))};
+    }
+    write_target(p, target, parse_function(p, is_method));
+}
+
+static void parse_return(struct parser *p) {
+    struct kw_str values = {0};
+    bool is_name = is_before(p, KW_LUA_NAME, "end"), is_empty = is_at_end_of_block(p) || IS_AT(p, ";");
+    enum returns returns = p->in.returns;
+    p->is_open |= returns != RETURNS_ANY && returns != (is_empty  ? RETURNS_NOTHING
+                                                        : is_name ? RETURNS_NAME
+                                                                  : RETURNS_ANY);
+    if (!is_empty) parse_list(p, &values);
+    struct kw_flow_body *function = kw_flow_graph_body(p->graph, p->in.function);
+    for (unsigned i = 0; i < KW_FLOW_COUNT(values, struct kw_flow_value) + KW_FLOW_RESULTS; i++)
+        copy(p, function->results + (i < KW_FLOW_RESULTS ? i : KW_FLOW_RESULTS - 1), nth_value(&values, i));
+    if (!p->in.has_returned && returns == RETURNS_ANY)
+        function->certain = p->in.blocks ? p->in.settled : p->in.previous;
+    p->in.has_returned = true;
+    kw_str_deinit(&values);
+}
+
+static void parse_if(struct parser *p) {
+    (void)parse_expression(p);
+    expect(p, "then");
+    struct block branches = open_block(p);
+    parse_scope(p);
+    while (take(p, "elseif")) {
+        (void)parse_expression(p);
+        expect(p, "then");
+        parse_scope(p);
+    }
+    if (take(p, "else")) parse_scope(p);
+    expect(p, "end");
+    close_block(p, branches);
+}
+
+/* Parses `do`, `while`, `for` and `repeat`. */
+static void parse_loop(struct parser *p) {
+    struct block block = open_block(p);
+    bool repeats = take(p, "repeat");
+    if (!repeats && take(p, "for"))
+        parse_declaration(p, true);
+    else if (!repeats && take(p, "while"))
+        (void)parse_expression(p);
+    if (!repeats) expect(p, "do");
+    parse_block(p);
+    expect(p, repeats ? "until" : "end");
+    if (repeats) (void)parse_expression(p);
+    close_block(p, block);
+}
+
+static void parse_statement(struct parser *p) {
+    if (take(p, "local")) {
+        if (take(p, "function")) {
+            unsigned variable = declare(p, take_name(p), 0);
+            write_target(p, (struct target){.variable = variable}, parse_function(p, false));
+        } else {
+            parse_declaration(p, false);
+        }
+    } else if (take(p, "if")) {
+        parse_if(p);
+    } else if (IS_AT(p, "do", "while", "for", "repeat")) {
+        parse_loop(p);
+    } else if (take(p, "function")) {
+        parse_function_statement(p);
+    } else if (take(p, "return")) {
+        parse_return(p);
+    } else if (!take(p, "break") && !take(p, ";")) {
+        parse_assignment(p);
+    }
+}
+
+/* ---- Lazy initializations */
+
+/* A lasting variable, or a field in one. Its tokens have the hash. */
+struct guard {
+    unsigned variable, field;
+    bool is_field;
+    uint64_t hash;
+};
+
+/* Skips such a name, as in `config.limits[1]`. The result has no variable if there is none. */
+static struct guard skip_guard(struct parser *p) {
+    if (p->at.token.kind != KW_LUA_NAME) return (struct guard){0};
+    p->at.hash = 0;
+    struct guard guard = {.variable = find_variable(p, take_name(p))};
+    for (; IS_AT(p, ".", "["); guard.is_field = true) {
+        if (take(p, ".")) {
+            guard.field = kw_flow_graph_field(p->graph, take_name(p));
+            continue;
+        }
+        advance(p);
+        if (p->at.token.kind == KW_LUA_NAME) return (struct guard){0};
+        guard.field = KW_FLOW_ANY_FIELD;
+        advance(p);
+        if (!take(p, "]")) return (struct guard){0};
+    }
+    guard.hash = p->at.hash;
+    return is_lasting(p, guard.variable) ? guard : (struct guard){0};
+}
+
+static bool skip_same_guard(struct parser *p, struct guard guard) {
+    struct guard other = skip_guard(p);
+    return other.variable == guard.variable && other.hash == guard.hash;
+}
+
+/* Matches `not x`, `x == nil` and `x == false`, also with `next(x)`, and `#x == 0`. */
+static struct guard skip_unset_test(struct parser *p) {
+    bool is_negated = take(p, "not"), is_measured = !is_negated && take(p, "#");
+    bool is_next = !is_measured && take(p, "next") && take(p, "(");
+    struct guard guard = skip_guard(p);
+    if (is_next && !take(p, ")")) return (struct guard){0};
+    if (is_next || is_measured) guard = (struct guard){.variable = guard.variable, .is_field = true};
+    if (is_negated) return guard;
+    if (!take(p, "==")) return (struct guard){0};
+    bool is_unset = is_measured ? kw_arg_equals(take_text(p), "0") : take(p, "nil") || take(p, "false");
+    return is_unset ? guard : (struct guard){0};
+}
+
+/* Matches the rest of `x = x or ...`, or of `x = cjson.encode`, which only waits for the globals to be available. */
+static bool is_lazy_assignment(struct parser *p, struct guard guard) {
+    if (!take(p, "=") || p->at.token.kind != KW_LUA_NAME || IS_AT(p, "nil", "true", "false", "not", "function"))
+        return false;
+    if (find_variable(p, (struct kw_arg){p->at.token.data, p->at.token.len}))
+        return skip_same_guard(p, guard) && take(p, "or");
+    do (void)take_name(p);
+    while (take(p, "."));
+    return (p->at.token.kind == KW_LUA_NAME && !IS_AT(p, "and", "or")) || IS_AT(p, ";");
+}
+
+/*
+ * Looks at the form of the next statement. Sets `*returns` to RETURNS_NEVER for `if not x then ... end` and for an
+ * assignment. After `if x then return x end`, the initialization is the rest of the function.
+ */
+static struct guard find_guard(struct parser *p, enum returns *returns) {
+    *returns = RETURNS_NEVER;
+    if (!take(p, "if")) {
+        struct guard guard = skip_guard(p);
+        return guard.variable && is_lazy_assignment(p, guard) ? guard : (struct guard){0};
+    }
+    const struct position condition = p->at;
+    struct guard guard = skip_unset_test(p);
+    if (guard.variable && take(p, "then")) return guard;
+    p->at = condition;
+    guard = skip_guard(p);
+    if (!guard.variable || p->in.blocks || (take(p, "~=") && !take(p, "nil"))) return (struct guard){0};
+    if (!take(p, "then") || !take(p, "return")) return (struct guard){0};
+    *returns = IS_AT(p, "end") ? RETURNS_NOTHING : RETURNS_NAME;
+    if (*returns == RETURNS_NAME && !skip_same_guard(p, guard)) return (struct guard){0};
+    return take(p, "end") ? guard : (struct guard){0};
+}
+
+static void parse_lazy_code(struct parser *p, enum returns returns) {
+    if (!take(p, "if")) {
+        parse_assignment(p);
+        return;
+    }
+    (void)parse_expression(p);
+    expect(p, "then");
+    if (returns != RETURNS_NEVER) {
+        expect(p, "return");
+        if (returns == RETURNS_NAME)
+            copy(p, kw_flow_graph_body(p->graph, p->in.function)->results, parse_expression(p).node);
+        expect(p, "end");
+    }
+    parse_scope(p);
+    if (returns == RETURNS_NEVER) p->is_open |= !take(p, "end");
+}
+
+/* Returns false, without any effect, unless the next statement can be a lazy initialization. */
+static bool try_lazy(struct parser *p) {
+    struct kw_flow_graph *graph = p->graph;
+    const struct parser before = *p;
+    size_t offset = (size_t)(p->at.token.data - p->text);
+    enum returns returns;
+    if (is_load(p)) return false;
+    struct guard guard = find_guard(p, &returns);
+    p->at = before.at;
+    if (!guard.variable || kw_flow_graph_set_has(p->ordinary, (unsigned)offset)) return false;
+    const struct kw_flow_graph old = *graph;
+    unsigned body = APPEND(graph->bodies, struct kw_flow_body, .is_load = true, .is_lazy = true, .offset = offset,
+                           .guard_variable = guard.is_field ? 0 : guard.variable, .guard_field = guard.field);
+    p->in = (struct context){.body = body, .function = before.in.function, .returns = returns};
+    p->lazy_body = body;
+    p->is_open = false;
+    p->at.hash = 0;
+    parse_lazy_code(p, returns);
+    kw_flow_graph_body(graph, body)->hash = p->at.hash;
+    bool is_lazy = !p->is_open;
+    p->in = before.in;
+    p->lazy_body = before.lazy_body;
+    /* An enclosing initialization is just as open if this one uses its call's variables, which the retry finds. */
+    p->is_open = before.is_open;
+    if (is_lazy) {
+        p->in.previous = EMIT(p, LAZY, .to = body);
+        return true;
+    }
+    p->at = before.at;
+    graph->variables.len = old.variables.len;
+    graph->values.len = old.values.len;
+    graph->bodies.len = old.bodies.len;
+    graph->objects.len = old.objects.len;
+    graph->events.len = old.events.len;
+    graph->nodes.len = old.nodes.len;
+    return false;
+}
+
+static void parse_block(struct parser *p) {
+    if (++p->depth > DEPTH_MAX) stop(p);
+    while (!is_at_end_of_block(p))
+        if (!try_lazy(p)) parse_statement(p);
+    p->depth--;
+}
+
+void kw_flow_graph_init(struct kw_flow_graph *graph, struct kw_arg code, const struct kw_flow_set *ordinary) {
+    *graph = (struct kw_flow_graph){0};
+    APPEND(graph->variables, struct kw_flow_variable, .node = 0);
+    APPEND(graph->bodies, struct kw_flow_body, 0);
+    APPEND(graph->events, struct kw_flow_event, .to = 0);
+    (void)kw_flow_graph_add_object(graph, (struct kw_flow_object){0});
+    (void)kw_flow_graph_add_nodes(graph, 1);
+    for (unsigned i = 0; i <= KW_FLOW_PROTOTYPE_FIELD; i++) APPEND(graph->fields, struct kw_arg, "", 0);
+    unsigned results = kw_flow_graph_add_nodes(graph, KW_FLOW_RESULTS);
+    unsigned top = APPEND(graph->bodies, struct kw_flow_body, .is_load = true, .results = results);
+    struct parser p = {.graph = graph, .ordinary = ordinary, .text = code.data, .in = {.body = top, .function = top}};
+    p.at =
+        (struct position){.scan = {.at = code.data + kw_shebang_skip(code.data, code.len), .end = code.data + code.len},
+                          .token.data = code.data,
+                          .line = 1};
+    advance(&p);
+    parse_block(&p);
+    if (p.at.token.kind != KW_LUA_END) stop(&p);
+    kw_str_deinit(&p.scope);
+}
+
+void kw_flow_graph_deinit(struct kw_flow_graph *graph) {
+    for (unsigned i = 0; i < KW_FLOW_COUNT(graph->nodes, struct kw_flow_set); i++)
+        kw_free(kw_flow_graph_node(graph, i)->items);
+    for (unsigned i = 0; i < KW_FLOW_COUNT(graph->objects, struct kw_flow_object); i++)
+        kw_free(kw_flow_graph_object(graph, i)->field_nodes.items);
+    for (unsigned i = 0; i < KW_FLOW_COUNT(graph->events, struct kw_flow_event); i++) {
+        kw_free(kw_flow_graph_event(graph, i)->callees.items);
+        kw_free(kw_flow_graph_event(graph, i)->changed.items);
+    }
+    struct kw_str *const arrays[] = {&graph->variables, &graph->values, &graph->bodies, &graph->objects,
+                                     &graph->events,    &graph->fields, &graph->nodes};
+    for (size_t i = 0; i < KW_ARRAY_LEN(arrays); i++) kw_str_deinit(arrays[i]);
+    kw_free(graph->callbacks.items);
+}
