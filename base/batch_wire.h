@@ -73,9 +73,13 @@ enum kw_batch_flag {
 enum kw_batch_entry_flag {
     KW_ENTRY_RESP3 = 1 << 0,
     KW_ENTRY_JOINED = 1 << 1, /* it is atomic with the entry before it, so no blocked client is served in between */
-    /* It is SCRIPT LOAD with the text for later entries. It has no reply, and does not count in their positions. */
+    /*
+     * It loads code for later entries: SCRIPT LOAD, or FUNCTION LOAD and FCALL_RO for the function runner. It has no
+     * reply, and does not count in their positions.
+     */
     KW_ENTRY_SOURCE = 1 << 2,
-    KW_ENTRY_NEW_TIME = 1 << 3, /* it starts a stage, because TIME must have advanced since the entries before it */
+    KW_ENTRY_NEW_TIME = 1 << 3,  /* it starts a stage, because TIME must have advanced since the entries before it */
+    KW_ENTRY_WHOLE_TAG = 1 << 4, /* its script may use any key with the hash tag of one of its own */
 };
 
 /* ---- A step, of eight bytes for each field */
@@ -130,5 +134,5 @@ enum kw_batch_refusal {
     KW_REFUSAL_FAMILIES = 'f',    /* the key's name is outdated, or its family is changing */
     KW_REFUSAL_MEMORY = 'o',      /* the command is not allowed above maxmemory */
     KW_REFUSAL_AWAITED = 'a',     /* it could remove an element for which a client waits in a proxy */
-    KW_REFUSAL_UNSUPPORTED = 'u', /* the node cannot tell its keys, or has no such command */
+    KW_REFUSAL_UNSUPPORTED = 'u', /* the node cannot tell or lock its keys, or has no such command */
 };

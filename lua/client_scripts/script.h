@@ -27,10 +27,10 @@ struct kw_script_registry;
 struct kw_script {
     struct kw_arg text; /* owned; a function has its library's. Its data is NULL while it is unknown. */
     bool is_function;
-    bool is_built_in;        /* a function whose library is exactly that of lua/library/library.h */
-    unsigned function_flags; /* enum kw_function_flag */
-    char *function;          /* owned; the registered name of the function that it is or runs, or NULL */
-    uint64_t fetch_after_us; /* after an error of the metadata service, it is not fetched again before then */
+    bool is_built_in;                 /* a function whose library is exactly that of lua/library/library.h */
+    unsigned function_flags;          /* enum kw_function_flag */
+    char *function;                   /* owned; the registered name of the function that it is or runs, or NULL */
+    uint64_t fetch_after_us;          /* after an error of the metadata service, it is not fetched again before then */
     char hop_digest[KW_SHA1_HEX + 1]; /* of the last result of kw_script_runtime() for it or a variant, or empty */
     struct kw_script_profile profile;
     struct kw_script_stats stats;

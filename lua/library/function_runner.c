@@ -106,6 +106,12 @@ struct kw_function_runner_call kw_function_runner_parse(const struct kw_arg *arg
                                             .digest = {call.data + call.len - KW_SHA1_HEX, KW_SHA1_HEX}};
 }
 
+struct kw_arg kw_function_runner_digest(struct kw_arg frame) {
+    enum { TAIL_BYTES = KW_SHA1_HEX + 2 };
+    KW_ASSERT(frame.len > TAIL_BYTES);
+    return (struct kw_arg){frame.data + frame.len - TAIL_BYTES, KW_SHA1_HEX};
+}
+
 bool kw_function_runner_append_load(struct kw_script_cache *cache, struct kw_arg digest, struct kw_str *out) {
     struct kw_script *library = kw_script_of_digest(cache, digest);
     if (!library->text.data && !kw_script_is_loaded(cache, library)) return false;

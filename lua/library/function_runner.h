@@ -35,6 +35,9 @@ struct kw_function_runner_call {
 
 struct kw_function_runner_call kw_function_runner_parse(const struct kw_arg *argv, size_t argc);
 
+/* Returns the digest in the RESP of one such command, borrowed. */
+struct kw_arg kw_function_runner_digest(struct kw_arg frame);
+
 /* Appends the command that compiles a library. Returns false if the cache no longer has its text. */
 bool kw_function_runner_append_load(struct kw_script_cache *cache, struct kw_arg digest, struct kw_str *out);
 

@@ -81,6 +81,7 @@ static LIST_HEAD(, entry) tickets[TICKET_BUCKETS];
 static LIST_HEAD(, queue) filled; /* those whose key may have elements for a ticket: see owes_element() */
 static uint64_t clock_us;         /* stands still while the node is stalled, so that its own silence does not count */
 static size_t queue_count, history_count;
+static uint32_t slot_queues[KW_SLOT_COUNT];
 static uint64_t last_version;
 static bool is_popping; /* the step's current command is LMPOP or ZMPOP */
 
@@ -168,6 +169,7 @@ static void settle(struct queue *q) {
     set_filled(q, false);
     LIST_REMOVE(q, link);
     queue_count--;
+    slot_queues[kw_key_slot(kw_text_of(q->key))]--;
     rm.FreeString(NULL, q->key);
     rm.Free(q);
 }
@@ -193,6 +195,7 @@ static struct queue *join_queue(uint64_t client_id, uint64_t ticket, struct kw_t
         q->key = kw_string_new(key);
         LIST_INSERT_HEAD(&queues[hash_of(key)], q, link);
         queue_count++;
+        slot_queues[kw_key_slot(key)]++;
     }
     struct entry *e = find_entry(q, ticket);
     if (e) {
@@ -460,6 +463,10 @@ static bool owes_element(struct queue *q) {
     q->awaited = NULL;
     q->held_until_us = 0;
     return false;
+}
+
+bool kw_module_wait_queue_has_slot(int slot) {
+    return slot_queues[slot] > 0;
 }
 
 bool kw_module_wait_queue_owes_element(struct kw_text key) {

@@ -20,6 +20,7 @@ bool kw_module_wait_queue_owes_element(struct kw_text key);
 /* Likewise for any key in the slot. */
 bool kw_module_wait_queue_slot_owes_element(int slot);
 bool kw_module_wait_queue_exists(struct kw_text key);
+bool kw_module_wait_queue_has_slot(int slot);
 /* Call from the server's periodic timer. */
 void kw_module_wait_queue_tick(void);
 /* Removes all of the client's tickets. */

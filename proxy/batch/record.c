@@ -11,6 +11,7 @@
 #include "base/resp/command.h"
 #include "base/resp/request_parser.h"
 #include "cluster/discovery/size_limits.h"
+#include "lua/library/function_runner.h"
 #include "lua/registry/script_registry.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -86,6 +87,7 @@ KW_INLINE void kw_batch_record_add(struct kw_batch *batch, struct kw_request *re
     if (req->plan.flags & KW_REQF_RESP3) flags |= KW_ENTRY_RESP3;
     if (KW_UNLIKELY(req->plan.flags & KW_REQF_SCRIPT)) {
         batch->has_scripts = true;
+        if (req->plan.flags & KW_REQF_WHOLE_TAG) flags |= KW_ENTRY_WHOLE_TAG;
         if (needs_new_time(batch, req)) flags |= KW_ENTRY_NEW_TIME;
     }
     if (req->plan.skipped_replies) {
@@ -242,12 +244,33 @@ static bool has_digest(const struct kw_str *digests, struct kw_arg digest) {
     return false;
 }
 
+/* The runner counts as a source too, under a digest that no text has. */
+static void append_library(struct kw_worker *worker, const struct kw_request *req, struct kw_str *digests,
+                           struct kw_str *out) {
+    static const char runner[KW_SHA1_HEX] = "runner";
+    struct kw_arg digest = kw_function_runner_digest(kw_frame_chunk(&req->frame)), code = kw_function_runner_code();
+    if (has_digest(digests, digest)) return;
+    if (!has_digest(digests, (struct kw_arg){runner, KW_SHA1_HEX})) {
+        kw_str_append(digests, runner, KW_SHA1_HEX);
+        kw_str_append(out, &(uint8_t){KW_ENTRY_SOURCE}, 1);
+        kw_resp_command(out, "FUNCTION LOAD %.*s", KW_ARG(code));
+    }
+    kw_str_append(digests, digest.data, digest.len);
+    struct kw_str load = {0};
+    if (kw_function_runner_append_load(worker->scripts.cache, digest, &load)) {
+        kw_str_append(out, &(uint8_t){KW_ENTRY_SOURCE}, 1);
+        kw_str_append(out, load.data, load.len);
+    }
+    kw_str_deinit(&load);
+}
+
 /* A promoted replica may have to apply the part, and does not have the scripts of its primary. */
 static void append_sources(const struct kw_batch *batch, const struct kw_batch_part *part, struct kw_str *out) {
     struct kw_script_registry *registry = batch->scheduler->worker->server->scripts;
     struct kw_str digests = {0}, text = {0};
     for (size_t i = 0; i < part->count; i++) {
         const struct kw_request *req = kw_batch_member_at(batch, kw_batch_part_entry(batch, part, i)->member)->req;
+        if (req && req->plan.flags & KW_REQF_FCALL) append_library(batch->scheduler->worker, req, &digests, out);
         struct kw_arg digest = req && req->plan.flags & KW_REQF_EVALSHA ? kw_request_arg(req, 1) : (struct kw_arg){0};
         if (digest.len != KW_SHA1_HEX || has_digest(&digests, digest)) continue;
         kw_str_append(&digests, digest.data, digest.len);

@@ -97,6 +97,7 @@ enum kw_request_flag {
 
     KW_REQF_CHECKED = 1 << 28,   /* a read that must not return an unconfirmed write: see request/durable/durable.h */
     KW_REQF_BATCHABLE = 1 << 29, /* a script or a transaction that a queued batch can run: see order/batch.h */
+    KW_REQF_WHOLE_TAG = 1 << 30, /* in a batch, its script needs all keys with the hash tags of its own */
 
     /* Masks. */
     KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA,

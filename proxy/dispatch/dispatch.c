@@ -110,13 +110,14 @@ void kw_dispatch_send(struct kw_session *session, struct kw_request *req, const 
     }
 }
 
-/* A batch locks only the declared keys, and cannot kill a script or correct the counts of its messages. */
+/* A batch locks only the declared keys or their tags. It cannot kill a script, or count its messages' subscribers. */
 static bool is_batchable_script(const struct kw_call *call, const struct kw_request *req) {
-    const unsigned excluded = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_NODE_WIDE | KW_SCRIPT_COMPUTED_CALLS |
-                              KW_SCRIPT_HIDDEN_CALLS | KW_SCRIPT_NAMES_PUBLISH | KW_SCRIPT_NAMES_SPUBLISH |
-                              KW_SCRIPT_RANDOMSEED | KW_SCRIPT_CALLS_UNROUTED;
+    const unsigned excluded = KW_SCRIPT_NODE_WIDE | KW_SCRIPT_COMPUTED_CALLS | KW_SCRIPT_HIDDEN_CALLS |
+                              KW_SCRIPT_NAMES_PUBLISH | KW_SCRIPT_NAMES_SPUBLISH | KW_SCRIPT_RANDOMSEED |
+                              KW_SCRIPT_CALLS_UNROUTED;
     const struct kw_script *script = req->plan.script;
-    if (!script || script->is_function || !script->text.data || req->plan.slot < 0) return false;
+    if (!call->variant || !script || req->plan.slot < 0) return false;
+    if (call->plan.flags & KW_SCRIPT_UNDECLARED_KEYS && !call->plan.stays_in_tags) return false;
     if (call->plan.flags & excluded || call->plan.names > KW_SCRIPT_NAMES_KEYS || call->plan.moved_keys) return false;
     struct kw_worker *worker = call->session->worker;
     if (!(req->plan.flags & KW_REQF_STRICT) || call->frame->original_cmd) return false;
@@ -140,6 +141,7 @@ static void prepare_script_call(const struct kw_call *call, struct kw_request *r
         kw_order_bundle_require(req, needs_guard, needs_multi);
     }
     if (!needs_guard && !needs_multi && is_batchable_script(call, req)) req->plan.flags |= KW_REQF_BATCHABLE;
+    if (call->plan.stays_in_tags) req->plan.flags |= KW_REQF_WHOLE_TAG;
     if (!(req->plan.cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
     req->plan.flags |= KW_REQF_EVALSHA;
     req->plan.script_sequence = kw_script_registry_sequence(worker->server->scripts);

@@ -313,7 +313,8 @@ static struct kw_script *take_text(const struct kw_session *session, struct kw_a
     struct kw_worker *worker = session->worker;
     struct kw_script *script = kw_script_of_text(worker->scripts.cache, text);
     if (session->transaction) note_queued(session->transaction, script);
-    if (!session->transaction && kw_script_load(worker->scripts.cache, script) && may_share(worker, &script->text) && take_store_token(worker))
+    if (!session->transaction && kw_script_load(worker->scripts.cache, script) && may_share(worker, &script->text) &&
+        take_store_token(worker))
         store(worker, script->name, &script->text);
     return script;
 }

@@ -2,7 +2,6 @@
 #include "proxy/upstream/function_preload.h"
 
 #include "base/alloc.h"
-#include "base/digest.h"
 #include "base/resp/command.h"
 #include "base/resp/request_parser.h"
 #include "lua/library/function_runner.h"
@@ -53,14 +52,12 @@ static void load_for_transaction(struct kw_link *link, struct kw_arg frames) {
 }
 
 void kw_function_preload_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
-    enum { TAIL_BYTES = KW_SHA1_HEX + 2 }; /* a call ends with its library's digest */
     struct kw_arg frame = bytes ? (struct kw_arg){bytes, len} : kw_frame_chunk(&req->frame);
     KW_ASSERT(bytes || req->frame.rest.bytes == 0);
     if (req->plan.skipped_replies > 0) {
         load_for_transaction(link, frame);
         return;
     }
-    KW_ASSERT(frame.len > TAIL_BYTES);
     ensure_runner(link);
-    ensure_library(link, &link->scripts.libraries, (struct kw_arg){frame.data + frame.len - TAIL_BYTES, KW_SHA1_HEX});
+    ensure_library(link, &link->scripts.libraries, kw_function_runner_digest(frame));
 }

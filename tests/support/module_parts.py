@@ -7,7 +7,7 @@ import time
 from harness import encode, slot_of
 
 READ_ONLY, AT_ONCE = 1, 2
-RESP3, JOINED, SOURCE, NEW_TIME = 1, 2, 4, 8
+RESP3, JOINED, SOURCE, NEW_TIME, WHOLE_TAG = 1, 2, 4, 8, 16
 AWAIT, APPLY, ABORT, RESOLVE, PURGE, FORGET, EXPIRE, LIST = range(1, 9)
 RECOVERY = 0  # as an attempt
 origins = itertools.count(1)

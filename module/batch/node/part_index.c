@@ -32,17 +32,34 @@ bool kw_part_index_has_slot(int slot) {
     return node->slot_locks[slot] > 0 || has_unknown_locks();
 }
 
+static struct kw_text tag_of(struct kw_text key) {
+    kw_slot_hash_tag(key.data, key.len, &key.data, &key.len);
+    return key;
+}
+
+/* Returns a lock on the key or on its whole hash tag that conflicts with this use, or NULL. */
+static const struct kw_part_lock *find_conflict(int slot, struct kw_text key, bool writes) {
+    if (node->slot_locks[slot] == 0) return NULL;
+    const struct kw_part_lock *lock = kw_part_queue_find_conflict(node, scope_of(slot, key), writes);
+    struct kw_text tag = tag_of(key);
+    if (lock || tag.len == key.len) return lock;
+    return kw_part_queue_find_conflict(node, kw_part_node_tag_scope(slot, tag), false);
+}
+
 bool kw_part_index_is_own_key(int slot, struct kw_text key, bool writes) {
-    return node->running && kw_part_queue_holds(node, node->running, scope_of(slot, key), writes);
+    if (!node->running) return false;
+    if (kw_part_queue_holds(node, node->running, scope_of(slot, key), writes)) return true;
+    struct kw_text tag = tag_of(key);
+    return tag.len != key.len && kw_part_queue_holds(node, node->running, kw_part_node_tag_scope(slot, tag), true);
 }
 
 /* A key without a hash tag is its own tag, so a script needs to check only that. */
 bool kw_part_index_has_key(int slot, struct kw_text key, bool writes, bool spans_tag) {
     if (has_unknown_locks()) return true;
     if (node->slot_locks[slot] == 0 || kw_part_index_is_own_key(slot, key, writes)) return false;
-    if (spans_tag) kw_slot_hash_tag(key.data, key.len, &key.data, &key.len);
-    uint32_t scope = scope_of(slot, key);
-    return kw_part_queue_find_conflict(node, scope, writes) || (spans_tag && kw_part_queue_has_intent(node, scope));
+    if (!spans_tag) return find_conflict(slot, key, writes) != NULL;
+    return kw_part_queue_find_conflict(node, scope_of(slot, tag_of(key)), writes) ||
+           kw_part_queue_find_conflict(node, kw_part_node_tag_scope(slot, tag_of(key)), true);
 }
 
 static bool script_may_conflict(rm_command *command, int argc) {
@@ -69,7 +86,7 @@ bool kw_part_index_may_conflict(rm_command *command, struct kw_text name) {
 struct kw_text kw_part_index_find_owner(struct kw_arena *arena, struct kw_text key) {
     if (!kw_part_index_has_locks() || kw_key_is_internal(key)) return KW_TEXT("");
     if (has_unknown_locks()) return KW_TEXT("batch");
-    const struct kw_part_lock *lock = kw_part_queue_find_conflict(node, scope_of(kw_key_slot(key), key), true);
+    const struct kw_part_lock *lock = find_conflict(kw_key_slot(key), key, true);
     if (!lock) return KW_TEXT("");
     char name[32];
     int length = snprintf(name, sizeof(name), "batch:%" PRIu64, lock->part->header.name.id.timestamp_us);
@@ -77,7 +94,7 @@ struct kw_text kw_part_index_find_owner(struct kw_arena *arena, struct kw_text k
 }
 
 uint64_t kw_part_index_age_ms(int slot, struct kw_text key) {
-    const struct kw_part_lock *lock = kw_part_queue_find_conflict(node, scope_of(slot, key), false);
+    const struct kw_part_lock *lock = find_conflict(slot, key, false);
     return lock ? node->server->now_ms() - lock->part->changed_ms : 0;
 }
 

@@ -61,10 +61,19 @@ static void load_sources(struct kw_part_node *node, struct kw_queued_part *part)
     part->has_loaded_sources = true;
     struct kw_text entries = kw_part_node_body(part);
     for (struct kw_part_entry entry; kw_part_record_read_entry(&entries, &entry);)
-        if (entry.flags & KW_ENTRY_SOURCE) (void)node->server->run(&entry, false);
+        if (entry.flags & KW_ENTRY_SOURCE) (void)node->server->run(&entry, kw_text_is(entry.name, "function"));
 }
 
-/* The node nearly always has the script. One that has run can return NOSCRIPT too, and must not run again. */
+/* A script that has run can return NOSCRIPT too. The function runner marks the errors of a function that has run. */
+static bool lacks_source(const struct kw_part_node *node, const struct kw_part_entry *entry, struct kw_text reply) {
+    if (!entry->is_script || !kw_text_skip(&reply, "-")) return false;
+    if (kw_text_is(entry->name, "fcall") || kw_text_is(entry->name, "fcall_ro"))
+        return kw_text_equals(reply, KW_TEXT("ERR Function not found\r\n"));
+    if (!kw_text_is(entry->name, "evalsha") && !kw_text_is(entry->name, "evalsha_ro")) return false;
+    return kw_text_skip(&reply, "NOSCRIPT") && !node->server->has_script(kw_part_record_argument(entry, 0));
+}
+
+/* The node nearly always has the script. */
 static void run_entry(struct kw_part_node *node, struct kw_queued_part *part, const struct kw_part_entry *entry) {
     if (entry->is_script && part->skips_scripts) {
         add_reply(part, KW_TEXT(SKIPPED_SCRIPT));
@@ -74,10 +83,7 @@ static void run_entry(struct kw_part_node *node, struct kw_queued_part *part, co
     struct kw_text reply = node->server->run(entry, kw_part_node_writes(part));
     add_reply(part, reply);
 
-    bool is_by_digest =
-        entry->is_script && (kw_text_is(entry->name, "evalsha") || kw_text_is(entry->name, "evalsha_ro"));
-    if (!is_by_digest || part->has_loaded_sources || !kw_text_skip(&reply, "-NOSCRIPT")) return;
-    if (node->server->has_script(kw_part_record_argument(entry, 0))) return;
+    if (part->has_loaded_sources || !lacks_source(node, entry, reply)) return;
     load_sources(node, part);
     part->outcome.len = start;
     add_reply(part, node->server->run(entry, kw_part_node_writes(part)));
@@ -99,7 +105,7 @@ static bool touch_writes(struct kw_part_node *node, struct kw_queued_part *part)
         const struct kw_part_lock *lock = &part->locks[part->next_lock];
         if (lock->position != part->state.progress) break;
         if (lock->mode != KW_PART_WRITES) continue;
-        node->server->touch(lock->scope);
+        node->server->touch(lock->is_tag ? kw_seal_wire_slot_scope(kw_part_node_slot_of(lock->scope)) : lock->scope);
         may_have_waiters |= node->server->may_have_waiters(kw_part_node_slot_of(lock->scope));
     }
     return may_have_waiters;

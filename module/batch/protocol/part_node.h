@@ -15,7 +15,6 @@ enum { KW_PART_BUCKETS = 1 << 14 };
 enum kw_part_mode {
     KW_PART_READS,
     KW_PART_WRITES,
-    KW_PART_INTENT, /* on the hash tag of a locked key; it stops plain scripts, and no part */
 };
 
 /* The locks of a scope are a ring in the order of their IDs, so the one before the oldest is the youngest. */
@@ -24,13 +23,13 @@ struct kw_part_lock {
     struct kw_queued_part *part; /* NULL unless it is in a ring. A part has only one lock in each. */
     uint32_t scope;
     unsigned position : 29; /* of its entry */
-    unsigned mode : 2;
+    unsigned mode : 1;
+    bool is_tag : 1;     /* see kw_part_node_tag_scope() */
     bool is_granted : 1; /* no older lock conflicts with it */
 };
 
 struct kw_part_scope {
-    uint32_t scope; /* 0 in an empty cell */
-    uint32_t intents;
+    uint32_t scope;              /* 0 in an empty cell */
     struct kw_part_lock *oldest; /* or NULL */
 };
 
@@ -88,7 +87,8 @@ struct kw_part_use {
     struct kw_text key;
     int slot;
     bool writes;
-    bool is_in_first_command; /* of its part, so no blocked client can be served before it */
+    struct kw_part_lock tag_lock; /* only its scope and mode; the scope is 0 if the key has no hash tag */
+    bool is_in_first_command;     /* of its part, so no blocked client can be served before it */
     uint64_t since_ms;
 };
 
@@ -172,6 +172,16 @@ static inline bool kw_part_node_writes(const struct kw_queued_part *part) {
 /* Returns the entries of a record, or the reply in a marker. The text is valid until the running command ends. */
 static inline struct kw_text kw_part_node_body(const struct kw_queued_part *part) {
     return kw_text_from(kw_text_of(part->value), part->header.size);
+}
+
+/*
+ * Each hash tag has a scope too. A part shares it for any key with that tag, and holds it exclusively for a script that
+ * may use them all.
+ */
+static inline uint32_t kw_part_node_tag_scope(int slot, struct kw_text tag) {
+    const uint32_t key_bits = UINT32_MAX << KW_SCOPE_KEY_SHIFT;
+    uint32_t scope = kw_seal_wire_key_scope((unsigned)slot, tag.data, tag.len);
+    return (scope & key_bits) == key_bits ? scope : scope ^ key_bits; /* not that of a key named like the tag */
 }
 
 static inline int kw_part_node_slot_of(uint32_t scope) {

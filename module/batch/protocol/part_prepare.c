@@ -72,10 +72,13 @@ static enum kw_batch_refusal find_obstacle(struct admission *a, const struct kw_
     if (use->entry->is_script && a->part->header.flags & KW_BATCH_AT_ONCE) return KW_REFUSAL_UNSUPPORTED;
     if (!server->has_slot(use->slot, kw_part_node_writes(a->part))) return KW_REFUSAL_MOVING;
     if (lacks_memory(a, use, keys->info)) return KW_REFUSAL_MEMORY;
-    bool may_change = !use->is_in_first_command || kw_part_queue_find_conflict(a->node, lock->scope, false);
+    bool has_tag = use->tag_lock.scope != 0;
+    bool may_change = !use->is_in_first_command || kw_part_queue_find_conflict(a->node, lock->scope, false) ||
+                      (has_tag && kw_part_queue_find_conflict(a->node, use->tag_lock.scope, false));
     enum kw_batch_refusal cause = server->check_key(use, may_change);
     if (cause) return cause;
-    return meets_stalled_part(a, lock) ? KW_REFUSAL_STALLED : 0;
+    bool is_stalled = meets_stalled_part(a, lock) || (has_tag && meets_stalled_part(a, &use->tag_lock));
+    return is_stalled ? KW_REFUSAL_STALLED : 0;
 }
 
 static void check_use(const struct kw_part_use *use, const struct kw_part_keys *keys, const struct kw_part_lock *lock,

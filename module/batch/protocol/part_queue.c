@@ -50,7 +50,7 @@ static struct kw_part_scope *find_or_add_cell(struct kw_part_node *node, uint32_
 
 /* A search stops at an empty cell, so each later cell that was displaced past this one moves up. */
 static void vacate_if_unused(struct kw_part_node *node, struct kw_part_scope *cell) {
-    if (cell->oldest || cell->intents) return;
+    if (cell->oldest) return;
     size_t mask = node->scope_capacity - 1, hole = (size_t)(cell - node->scopes);
     for (size_t at = (hole + 1) & mask; node->scopes[at].scope; at = (at + 1) & mask) {
         size_t displacement = (at - home_of(node, node->scopes[at].scope)) & mask;
@@ -135,7 +135,7 @@ static void dequeue(struct kw_part_node *node, struct kw_part_lock *lock) {
 struct collection {
     struct kw_queued_part *part;
     size_t capacity;
-    uint32_t last_intent;
+    uint32_t last_tag;
 };
 
 static struct kw_part_lock *add_lock(struct collection *c, uint32_t scope, enum kw_part_mode mode, uint32_t position) {
@@ -145,7 +145,7 @@ static struct kw_part_lock *add_lock(struct collection *c, uint32_t scope, enum 
         part->locks = rm.Realloc(part->locks, c->capacity * sizeof(*part->locks));
     }
     struct kw_part_lock *lock = &part->locks[part->lock_count++];
-    *lock = (struct kw_part_lock){.scope = scope, .position = position & MAX_POSITION, .mode = mode & 3};
+    *lock = (struct kw_part_lock){.scope = scope, .position = position & MAX_POSITION, .mode = mode & 1};
     return lock;
 }
 
@@ -153,10 +153,12 @@ static struct kw_part_lock *add_key(struct collection *c, struct kw_part_use *us
     struct kw_text tag;
     kw_slot_hash_tag(use->key.data, use->key.len, &tag.data, &tag.len);
     use->slot = kw_key_slot(use->key);
-    if (tag.len != use->key.len) {
-        uint32_t intent = kw_seal_wire_key_scope((unsigned)use->slot, tag.data, tag.len);
-        if (intent != c->last_intent) (void)add_lock(c, intent, KW_PART_INTENT, position);
-        c->last_intent = intent;
+    use->tag_lock =
+        (struct kw_part_lock){.scope = tag.len == use->key.len ? 0 : kw_part_node_tag_scope(use->slot, tag)};
+    if (use->entry->flags & KW_ENTRY_WHOLE_TAG) use->tag_lock.mode = KW_PART_WRITES;
+    if (use->tag_lock.scope && (use->tag_lock.scope != c->last_tag || use->tag_lock.mode == KW_PART_WRITES)) {
+        add_lock(c, use->tag_lock.scope, use->tag_lock.mode, position)->is_tag = true;
+        c->last_tag = use->tag_lock.scope;
     }
     uint32_t scope = kw_seal_wire_key_scope((unsigned)use->slot, use->key.data, use->key.len);
     return add_lock(c, scope, use->writes ? KW_PART_WRITES : KW_PART_READS, position);
@@ -198,25 +200,16 @@ void kw_part_queue_lock(struct kw_part_node *node, struct kw_queued_part *part) 
     fit_table(node, part->lock_count);
     for (size_t i = 0; i < part->lock_count; i++)
         if (part->locks[i].mode == KW_PART_WRITES) enqueue(node, part, &part->locks[i]);
-    for (size_t i = 0; i < part->lock_count; i++) {
+    for (size_t i = 0; i < part->lock_count; i++)
         if (part->locks[i].mode == KW_PART_READS) enqueue(node, part, &part->locks[i]);
-        if (part->locks[i].mode == KW_PART_INTENT) find_or_add_cell(node, part->locks[i].scope)->intents++;
-    }
     node->slot_locks[part->header.name.slot]++; /* the record must not migrate either */
     part->is_locked = true;
     part->turn_ms = node->server->now_ms();
 }
 
 void kw_part_queue_unlock(struct kw_part_node *node, struct kw_queued_part *part) {
-    for (size_t i = 0; part->is_locked && i < part->lock_count; i++) {
-        struct kw_part_lock *lock = &part->locks[i];
-        if (lock->part) dequeue(node, lock);
-        if (lock->mode != KW_PART_INTENT) continue;
-        struct kw_part_scope *cell = find_cell(node, lock->scope);
-        KW_MODULE_ASSERT(cell->intents > 0);
-        cell->intents--;
-        vacate_if_unused(node, cell);
-    }
+    for (size_t i = 0; part->is_locked && i < part->lock_count; i++)
+        if (part->locks[i].part) dequeue(node, &part->locks[i]);
     if (part->is_locked) {
         node->slot_locks[part->header.name.slot]--;
         fit_table(node, 0);
@@ -248,10 +241,6 @@ const struct kw_part_lock *kw_part_queue_find_conflict(const struct kw_part_node
     if (!oldest) return NULL;
     bool has_writer = oldest->mode == KW_PART_WRITES || !oldest->older->is_granted;
     return writes || has_writer ? oldest : NULL;
-}
-
-bool kw_part_queue_has_intent(const struct kw_part_node *node, uint32_t scope) {
-    return node->slot_locks[kw_part_node_slot_of(scope)] && find_cell(node, scope)->intents > 0;
 }
 
 bool kw_part_queue_holds(const struct kw_part_node *node, const struct kw_queued_part *part, uint32_t scope,

@@ -30,8 +30,6 @@ struct kw_part_holders {
 struct kw_part_holders kw_part_queue_find_holders(const struct kw_part_node *node, const struct kw_part_lock *lock);
 /* Returns the oldest lock of the scope if any of them conflicts with this use, or else NULL. */
 const struct kw_part_lock *kw_part_queue_find_conflict(const struct kw_part_node *node, uint32_t scope, bool writes);
-/* Takes the scope of a hash tag. Returns true if a part has locked a key with that tag. */
-bool kw_part_queue_has_intent(const struct kw_part_node *node, uint32_t scope);
 /* Returns true if the part has been granted a lock that allows this use. */
 bool kw_part_queue_holds(const struct kw_part_node *node, const struct kw_queued_part *part, uint32_t scope,
                          bool writes);

@@ -108,18 +108,30 @@ bool kw_part_record_parse_step(struct kw_text text, struct kw_part_step *step) {
 /* ---- Entries */
 
 static bool is_read_only_script(struct kw_text name) {
-    return kw_text_is(name, "evalsha_ro") || kw_text_is(name, "eval_ro");
+    return kw_text_is(name, "evalsha_ro") || kw_text_is(name, "eval_ro") || kw_text_is(name, "fcall_ro");
 }
 
 static bool is_script(struct kw_text name) {
-    if (name.len < strlen("eval") || (name.data[1] != 'v' && name.data[1] != 'V')) return false;
-    return kw_text_is(name, "evalsha") || kw_text_is(name, "eval") || is_read_only_script(name);
+    if (name.len < strlen("eval") || (name.data[2] != 'a' && name.data[2] != 'A')) return false;
+    return kw_text_is(name, "evalsha") || kw_text_is(name, "eval") || kw_text_is(name, "fcall") ||
+           is_read_only_script(name);
+}
+
+static bool is_source(const struct kw_part_entry *entry) {
+    enum { RUNNER_LOAD_ARGUMENTS = 4 };
+    struct kw_text first = kw_part_record_argument(entry, 0);
+    if (kw_text_is(entry->name, "fcall_ro")) return entry->argument_count == RUNNER_LOAD_ARGUMENTS;
+    if (entry->argument_count != 2 || !kw_text_is(first, "load")) return false;
+    struct kw_text code = kw_part_record_argument(entry, 1);
+    return kw_text_is(entry->name, "script") ||
+           (kw_text_is(entry->name, "function") && kw_text_skip(&code, "#!lua name=keyway_run_"));
 }
 
 bool kw_part_record_read_entry(struct kw_text *entries, struct kw_part_entry *entry) {
     if (entries->len == 0) return false;
     entry->flags = (uint8_t)entries->data[0];
-    if (entry->flags & ~(unsigned)(KW_ENTRY_RESP3 | KW_ENTRY_JOINED | KW_ENTRY_SOURCE | KW_ENTRY_NEW_TIME))
+    if (entry->flags &
+        ~(unsigned)(KW_ENTRY_RESP3 | KW_ENTRY_JOINED | KW_ENTRY_SOURCE | KW_ENTRY_NEW_TIME | KW_ENTRY_WHOLE_TAG))
         return false;
 
     struct kw_text rest = kw_text_from(*entries, 1), argument;
@@ -133,10 +145,7 @@ bool kw_part_record_read_entry(struct kw_text *entries, struct kw_part_entry *en
     entry->argument_count = count - 1;
     entry->is_script = is_script(entry->name);
 
-    if (entry->flags & KW_ENTRY_SOURCE) {
-        bool is_load = kw_text_is(entry->name, "script") && kw_text_is(kw_part_record_argument(entry, 0), "load");
-        if (!is_load || entry->argument_count != 2) return false;
-    }
+    if (entry->flags & KW_ENTRY_SOURCE && !is_source(entry)) return false;
     *entries = rest;
     return true;
 }

@@ -155,7 +155,7 @@ static void refuse_blocked_entries(struct kw_part_node *node, struct kw_part_wai
     struct kw_part_buffer refusal = {0};
     for (size_t i = 0; i < part->lock_count; i++) {
         const struct kw_part_lock *lock = &part->locks[i];
-        if (lock->mode != KW_PART_INTENT && !kw_part_queue_holds(node, part, lock->scope, false))
+        if (!kw_part_queue_holds(node, part, lock->scope, false))
             kw_part_reply_refuse(&refusal, KW_REFUSAL_STALLED, lock->position);
     }
     KW_MODULE_ASSERT(refusal.len > 0);

@@ -46,11 +46,16 @@ static bool is_denied(rm_user *user, struct kw_text name, rm_string **argv, size
     return !is_allowed;
 }
 
+/* A text in the script cache has no effect on anyone. A function library has. */
+static bool is_exempt(const struct kw_part_entry *entry) {
+    return entry->flags & KW_ENTRY_SOURCE && kw_text_is(entry->name, "script");
+}
+
 static struct kw_text call(rm_context *context, const struct kw_part_entry *entry, bool may_write) {
     char name[KW_MAX_COMMAND_NAME + 1], format[8], *at = format;
     *(char *)mempcpy(name, entry->name.data, entry->name.len) = '\0';
-    *at++ = 'E';                                        /* returns errors */
-    if (!(entry->flags & KW_ENTRY_SOURCE)) *at++ = 'C'; /* applies the user's ACL */
+    *at++ = 'E';                        /* returns errors */
+    if (!is_exempt(entry)) *at++ = 'C'; /* applies the user's ACL */
     if (entry->flags & KW_ENTRY_RESP3) *at++ = '3';
     *at++ = may_write ? '!' : 'W'; /* replicates, or rejects writes */
     memcpy(at, "v", sizeof("v"));
@@ -84,7 +89,7 @@ struct kw_text kw_entry_call_run(rm_context *context, rm_user *user, const struc
         starting.arguments[starting.count++] = kw_string_new(argument);
 
     struct kw_text reply = KW_TEXT("-NOPERM this user has no permissions to run the command or to access its keys\r\n");
-    if (user && !(entry->flags & KW_ENTRY_SOURCE) && is_denied(user, entry->name, argv, argc))
+    if (user && !is_exempt(entry) && is_denied(user, entry->name, argv, argc))
         release_arguments();
     else
         reply = call(context, entry, may_write);

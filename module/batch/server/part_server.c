@@ -136,6 +136,14 @@ static bool may_remove_awaited_element(const struct kw_part_use *use, bool may_c
     return !kw_module_wait_queue_is_harmless(entry->name, kw_part_record_argument(entry, 1));
 }
 
+/* The other checks need a key's name. For the keys that a script computes, anything in their slot is an obstacle. */
+static enum kw_batch_refusal check_whole_tag(int slot) {
+    if (kw_lock_index_has_slot(slot)) return KW_REFUSAL_LOCKED;
+    bool is_awaited = kw_pending_commands_has_slot(slot) || kw_module_wait_queue_has_slot(slot) ||
+                      (kw_rejoin_grace_is_active && kw_rejoin_grace_holds_trim(slot));
+    return is_awaited ? KW_REFUSAL_UNSUPPORTED : 0;
+}
+
 static enum kw_batch_refusal check_key(const struct kw_part_use *use, bool may_change) {
     if (kw_stable_slots_is_exporting(use->slot)) return KW_REFUSAL_MOVING;
     bool may_publish = use->entry->is_script && use->writes && !kw_key_is_in_slot_database(use->key);
@@ -144,6 +152,8 @@ static enum kw_batch_refusal check_key(const struct kw_part_use *use, bool may_c
     if (use->writes && may_remove_awaited_element(use, may_change)) return KW_REFUSAL_AWAITED;
     if (kw_server_pause_has_postponed() || kw_reservation_blocks(use->slot, use->since_ms)) return KW_REFUSAL_LOCKED;
     if (is_locked_by_transaction(use)) return KW_REFUSAL_LOCKED;
+    enum kw_batch_refusal cause = use->entry->flags & KW_ENTRY_WHOLE_TAG ? check_whole_tag(use->slot) : 0;
+    if (cause) return cause;
     return kw_step_server_flush_admits(current.context, use->key, use->since_ms) ? 0 : KW_REFUSAL_LOCKED;
 }
 

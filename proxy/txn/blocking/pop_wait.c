@@ -155,8 +155,7 @@ static void sample_keys(const struct kw_waiter *wait) {
         kw_txn_program_add_key(&program, wait->spec.keys[i])->declared = true;
         summary.distributed |= wait->sources[i].key->tracker_id != wait->sources[0].key->tracker_id;
     }
-    kw_txn_advice_sample(wait->scheduler->worker, &program, &summary,
-                         kw_waiter_now_us(wait) - wait->attempt_us);
+    kw_txn_advice_sample(wait->scheduler->worker, &program, &summary, kw_waiter_now_us(wait) - wait->attempt_us);
     kw_txn_program_deinit(&program);
 }
 

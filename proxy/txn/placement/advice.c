@@ -145,7 +145,9 @@ void kw_txn_advice_sample(struct kw_worker *worker, const struct kw_txn_program 
                                .traits = selection.traits};
     kw_sampler_set_keys(&sample, selection.names, selection.count);
     bool is_long = summary->script_hops >= KW_TXN_LONG_SCRIPT_HOPS || summary->used_list;
-    if (is_long && program->source_count == 1) kw_sampler_set_script(&sample, kw_script_original(worker->scripts.cache, kw_arg_of(program->sources[0].sha1), true).data);
+    if (is_long && program->source_count == 1)
+        kw_sampler_set_script(
+            &sample, kw_script_original(worker->scripts.cache, kw_arg_of(program->sources[0].sha1), true).data);
     pthread_mutex_lock(&server->advice->lock);
     kw_sampler_add(&server->advice->sampler, &sample);
     server->advice->is_due = true;

@@ -72,7 +72,7 @@ class Functions(ComparisonTest):
         for consistency in ("DEFAULT", "PER-SLOT"):
             self.c.ok("KEYWAY", "CONSISTENCY", consistency)
             pipeline = [(step,) if isinstance(step, str) else step for step in steps]
-            self.assertEqual(self.c.pipeline(pipeline), [self.reference(*step) for step in pipeline])
+            self.assertEqual(self.c.pipeline(pipeline), self.enterContext(self.reference.client()).pipeline(pipeline))
 
     @pytest.mark.core
     def test_errors_and_flags_are_those_of_one_server(self):

@@ -103,6 +103,20 @@ class OneWorker(BatchTest):
         with self.assertBatches(10):
             self.assertEqual(self.c.pipeline([("EVALSHA", digest, 1, f"user:{number % 50}") for number in range(100)]), [1] * 50 + [2] * 50)
 
+    def test_functions_and_suffixed_keys_share_a_batch(self):
+        body = "redis.call('INCR', KEYS[1] .. ':all') return redis.call('INCR', KEYS[1] .. ':' .. ARGV[1])"
+        self.c.ok("FUNCTION", "LOAD", "#!lua name=limit\nredis.register_function('hit', function(KEYS, ARGV) %s end)" % body)
+        self.addCleanup(self.c, "FUNCTION", "FLUSH")
+        for call in (("EVAL", body), ("FCALL", "hit")):
+            calls = [(*call, 1, "{%s}%s" % (tag, call[0]), 7) for tag in "abc"]
+            before = self.batches()
+            wait_until(lambda: self.c.pipeline([(*call[:4], 0) for call in calls] * 10) and self.batches() > before, 30, "a batch")
+            for node in self.cluster.nodes:
+                node("FUNCTION", "RESTORE", node("FUNCTION", "DUMP"), "REPLACE")  # empties the runner
+            reads = [("GET", call[3] + ":7") for call in calls]
+            with self.assertBatches(10):
+                self.assertEqual(self.c.pipeline((calls + reads) * 5), [reply for n in range(1, 6) for reply in [n] * 3 + [b"%d" % n] * 3])
+
     def test_time_advances_between_calls_on_one_key(self):
         self.warm_up(WINDOW)
         with self.assertBatches(10):

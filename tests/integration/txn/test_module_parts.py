@@ -25,6 +25,7 @@ from module_parts import (
     RECOVERY,
     RESOLVE,
     RESP3,
+    WHOLE_TAG,
     Part,
     ages,
     applied,
@@ -241,6 +242,22 @@ class OtherLocks(PartTest):
         self.assertEqual(self.c("EVAL", INCR, 1, neighbor), 1)
         self.assertTrue(is_locked(self.c("EVAL", "return redis.call('SET', '{t}a', 1)", 1, neighbor)))
         self.assertTrue(is_locked(self.c("ZUNIONSTORE", "{t}a", 1, "{t}b")))
+
+    def test_a_script_can_lock_its_whole_hash_tag(self):
+        suffixed = entry("EVAL", "return redis.call('INCR', KEYS[1] .. 'x')", 1, "{t}a", flags=WHOLE_TAG)
+        older = self.prepare(("SET", "{t}ax", 5))
+        script = Part(suffixed, key="t")
+        self.assertEqual(self.c(*script.prepare), b"Q")
+        younger = Part(("GET", "{t}ax"))
+        self.assertEqual(self.c(*younger.prepare), b"Q")
+        self.c(*older.step(APPLY))
+        self.assertTrue(is_locked(self.c("GET", "{t}other")))
+        self.assertEqual(module_steps.run(self.c, module_steps.request("lock", keys=["{t}other"]))[0], b"CONFLICT")
+        self.assertEqual(self.c(*script.step(APPLY)), applied(2, b":6\r\n"))
+        self.assertEqual(self.c(*younger.step(APPLY)), applied(2, b"$1\r\n6\r\n"))
+        self.assertEqual(module_steps.run(self.c, module_steps.request("lock", keys=["{t}other"])), [b"OK"])
+        self.assertEqual(self.c(*Part(suffixed, key="t").prepare)[:1], b"R")
+        module_steps.run(self.c, module_steps.request("release", slots=[slot_of("t")]))
 
     def test_a_lock_stops_a_transaction_that_was_queued_before_it(self):
         client = self.connect()
