@@ -2,6 +2,7 @@
 #include "base/arg.h"
 
 #include <ctype.h>
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <strings.h>
 
@@ -35,8 +36,8 @@ bool kw_arg_int(const struct kw_arg *arg, long long *out) {
     long long value = 0;
     for (size_t i = is_negative; i < arg->len; i++) {
         int digit = arg->data[i] - '0';
-        if (digit < 0 || digit > 9 || __builtin_mul_overflow(value, 10, &value) ||
-            __builtin_add_overflow(value, is_negative ? -digit : digit, &value))
+        if (digit < 0 || digit > 9 || ckd_mul(&value, value, 10) ||
+            ckd_add(&value, value, is_negative ? -digit : digit))
             return false;
     }
     *out = value;
@@ -48,8 +49,7 @@ bool kw_arg_uint(struct kw_arg arg, uint64_t max, uint64_t *out) {
     if (!arg.data || arg.len == 0 || arg.len > 20) return false;
     for (size_t i = 0; i < arg.len; i++) {
         unsigned digit = (unsigned)(unsigned char)arg.data[i] - '0';
-        if (digit > 9 || __builtin_mul_overflow(sum, 10, &sum) || __builtin_add_overflow(sum, digit, &sum))
-            return false;
+        if (digit > 9 || ckd_mul(&sum, sum, 10) || ckd_add(&sum, sum, digit)) return false;
     }
     *out = sum;
     return sum <= max;

@@ -2,6 +2,7 @@
 #include "base/duration.h"
 
 #include <ctype.h>
+#include <stdckdint.h>
 #include <strings.h>
 
 #include "base/arg.h"
@@ -26,8 +27,8 @@ long long kw_duration_unit(const char *name) {
 static bool take_digits(const char **at, const char *end, long long *number, long long *scale) {
     const char *start = *at;
     for (; *at < end && isdigit((unsigned char)**at); ++*at) {
-        if (__builtin_mul_overflow(*number, 10, number) || __builtin_add_overflow(*number, **at - '0', number) ||
-            (scale && __builtin_mul_overflow(*scale, 10, scale)))
+        if (ckd_mul(number, *number, 10) || ckd_add(number, *number, **at - '0') ||
+            (scale && ckd_mul(scale, *scale, 10)))
             return false;
     }
     return *at > start;
@@ -45,7 +46,7 @@ static int take_term(const char **at, const char *end, long long *us) {
     for (; *at < end && !isdigit((unsigned char)**at); ++*at) suffix.len++;
     for (size_t i = 0; i < KW_ARRAY_LEN(units); i++) {
         if (!kw_arg_is(&suffix, units[i].suffix)) continue;
-        if (__builtin_mul_overflow(number, units[i].us, &number)) break;
+        if (ckd_mul(&number, number, units[i].us)) break;
         *us = number / scale;
         return number % scale == 0 ? 0 : KW_ERANGE;
     }
@@ -60,7 +61,7 @@ int kw_duration_parse(const char *text, size_t len, long long unit_us, long long
         long long us;
         int rc = take_term(&text, end, &us);
         if (rc) return rc;
-        if (__builtin_add_overflow(total_us, us, &total_us)) return KW_EINVALID;
+        if (ckd_add(&total_us, total_us, us)) return KW_EINVALID;
     } while (text < end);
     if (total_us % unit_us != 0) return KW_ERANGE;
     *value = total_us / unit_us;

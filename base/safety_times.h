@@ -37,12 +37,12 @@
 /* REVOKE prevents new promises for this long once the last one has ended. */
 #define KW_LEASE_REVOKED_MS 1000
 
-_Static_assert(KW_LEASE_PROMISE_MS >= KW_LEASE_MS + KW_LEASE_DRIFT_MS,
-               "a replica must not take over while its primary still serves");
-_Static_assert(KW_LEASE_PAUSE_MS > KW_LEASE_WAKE_MS,
-               "the pause must not expire before the slots are dropped, or its postponed writes would run");
-_Static_assert(KW_LEASE_TICK_MS < KW_LEASE_OVERDUE_MS && KW_LEASE_OVERDUE_MS < KW_LEASE_MS,
-               "the leader needs time to remove a silent replica before the lease ends");
+static_assert(KW_LEASE_PROMISE_MS >= KW_LEASE_MS + KW_LEASE_DRIFT_MS,
+              "a replica must not take over while its primary still serves");
+static_assert(KW_LEASE_PAUSE_MS > KW_LEASE_WAKE_MS,
+              "the pause must not expire before the slots are dropped, or its postponed writes would run");
+static_assert(KW_LEASE_TICK_MS < KW_LEASE_OVERDUE_MS && KW_LEASE_OVERDUE_MS < KW_LEASE_MS,
+              "the leader needs time to remove a silent replica before the lease ends");
 
 /* ---- The in-sync set (cluster/failover/in_sync.h) ---- */
 
@@ -57,12 +57,12 @@ _Static_assert(KW_LEASE_TICK_MS < KW_LEASE_OVERDUE_MS && KW_LEASE_OVERDUE_MS < K
 /* A proxy that has had no heartbeat for this long no longer relies on its slot map being current. */
 #define KW_HEARTBEAT_OVERDUE_MS (3 * KW_HEARTBEAT_MS)
 
-_Static_assert(KW_LEASE_MS + KW_LEASE_TICK_MS <= KW_SYNC_LOSS_S * 1000,
-               "a primary must stop before its replicas lack more writes than the guarantee allows");
-_Static_assert(KW_SYNC_EXTENSION_MS >= KW_LEASE_MS + KW_LEASE_DRIFT_MS,
-               "the leader must not promote a replica while its own extension of the lease lasts");
-_Static_assert(KW_SYNC_ANNOUNCE_MS >= KW_HEARTBEAT_OVERDUE_MS,
-               "every proxy must either have the new set or know that it has lost the service");
+static_assert(KW_LEASE_MS + KW_LEASE_TICK_MS <= KW_SYNC_LOSS_S * 1000,
+              "a primary must stop before its replicas lack more writes than the guarantee allows");
+static_assert(KW_SYNC_EXTENSION_MS >= KW_LEASE_MS + KW_LEASE_DRIFT_MS,
+              "the leader must not promote a replica while its own extension of the lease lasts");
+static_assert(KW_SYNC_ANNOUNCE_MS >= KW_HEARTBEAT_OVERDUE_MS,
+              "every proxy must either have the new set or know that it has lost the service");
 
 /* ---- The metadata leader (meta/leader/confirmation.h) ---- */
 
@@ -72,8 +72,8 @@ _Static_assert(KW_SYNC_ANNOUNCE_MS >= KW_HEARTBEAT_OVERDUE_MS,
 /* A leader trusts a confirmation for at most this long. However slow elections are, a transfer is immediate. */
 #define KW_CONFIRMATION_WINDOW_MAX_MS 1000
 
-_Static_assert(KW_RAFT_HEARTBEAT_MS < KW_RAFT_ELECTION_MIN_MS,
-               "a confirmation counts for the election timeout minus one heartbeat");
+static_assert(KW_RAFT_HEARTBEAT_MS < KW_RAFT_ELECTION_MIN_MS,
+              "a confirmation counts for the election timeout minus one heartbeat");
 
 /* ---- Every promotion (cluster/failover/promotion.c) ---- */
 
@@ -96,17 +96,17 @@ _Static_assert(KW_RAFT_HEARTBEAT_MS < KW_RAFT_ELECTION_MIN_MS,
 /* How long the failure detector still reports a restarted primary as gone. */
 #define KW_FAILOVER_RESTARTED_MS 1500
 
-_Static_assert(KW_FAILOVER_REVOKE_POLL_MS < KW_LEASE_REVOKING_MS,
-               "a replica must not make a new promise between two polls");
-_Static_assert(KW_FAILOVER_REVOKED_AGE_MS + KW_FAILOVER_TAKEOVER_DELAY_MS < KW_LEASE_REVOKED_MS,
-               "a replica must not renew the old primary's lease while a TAKEOVER is in flight");
-_Static_assert(KW_FAILOVER_QUORUM_READ_MS < KW_FAILOVER_EXPIRE_MS,
-               "the deadline of a TAKEOVER counts from the start of the quorum read");
-_Static_assert(KW_FAILOVER_ABANDON_MS > KW_FAILOVER_TAKEOVER_DELAY_MS + KW_REDIS_ELECTION_MS,
-               "one replica's TAKEOVER or election must have expired before the leader chooses another replica");
-_Static_assert(KW_FAILOVER_GIVE_UP_MS > KW_SYNC_EXTENSION_MS, "the leader must not give up while it waits out a lease");
-_Static_assert(KW_FAILOVER_RESTARTED_MS < KW_REDIS_WRITABLE_DELAY_MS,
-               "a restarted primary must not count as gone once it can accept writes");
+static_assert(KW_FAILOVER_REVOKE_POLL_MS < KW_LEASE_REVOKING_MS,
+              "a replica must not make a new promise between two polls");
+static_assert(KW_FAILOVER_REVOKED_AGE_MS + KW_FAILOVER_TAKEOVER_DELAY_MS < KW_LEASE_REVOKED_MS,
+              "a replica must not renew the old primary's lease while a TAKEOVER is in flight");
+static_assert(KW_FAILOVER_QUORUM_READ_MS < KW_FAILOVER_EXPIRE_MS,
+              "the deadline of a TAKEOVER counts from the start of the quorum read");
+static_assert(KW_FAILOVER_ABANDON_MS > KW_FAILOVER_TAKEOVER_DELAY_MS + KW_REDIS_ELECTION_MS,
+              "one replica's TAKEOVER or election must have expired before the leader chooses another replica");
+static_assert(KW_FAILOVER_GIVE_UP_MS > KW_SYNC_EXTENSION_MS, "the leader must not give up while it waits out a lease");
+static_assert(KW_FAILOVER_RESTARTED_MS < KW_REDIS_WRITABLE_DELAY_MS,
+              "a restarted primary must not count as gone once it can accept writes");
 
 /* ---- A planned failover ---- */
 
@@ -129,17 +129,17 @@ _Static_assert(KW_FAILOVER_RESTARTED_MS < KW_REDIS_WRITABLE_DELAY_MS,
 /* The least time for which a PAUSE still lasts when a TAKEOVER runs. */
 #define KW_FAILOVER_HOLD_LEFT_MS (KW_FAILOVER_HOLD_MS - KW_FAILOVER_RENEW_PAUSE_MS - KW_FAILOVER_TAKEOVER_DELAY_MS)
 
-_Static_assert(KW_FAILOVER_LATE_PROXY_MS < KW_FAILOVER_CONFIRM_MS, "a dead proxy must not cancel the failover");
-_Static_assert(KW_FAILOVER_PAUSE_EXPIRE_MS < KW_FAILOVER_CATCH_UP_MS,
-               "a new leader must have time to wait out an earlier RESUME");
-_Static_assert(KW_FAILOVER_HOLD_LEFT_MS > KW_LEASE_PROMISE_MS,
-               "an old primary that is cut off must lose its lease before its pause ends");
-_Static_assert(KW_FAILOVER_HOLD_LEFT_MS > KW_FAILOVER_DEMOTE_MS,
-               "the old primary must not resume its writes while the leader waits for it to step down");
-_Static_assert(KW_FAILOVER_HOLD_LEFT_MS > KW_REDIS_ELECTION_MS,
-               "the old primary must not resume its writes while its replica can still win an election");
-_Static_assert(KW_FAILOVER_LEAVING_MS >= KW_FAILOVER_CONFIRM_MS + KW_FAILOVER_CATCH_UP_MS + KW_FAILOVER_HOLD_MS,
-               "proxies must hold their steps until the latest possible PAUSE has expired");
+static_assert(KW_FAILOVER_LATE_PROXY_MS < KW_FAILOVER_CONFIRM_MS, "a dead proxy must not cancel the failover");
+static_assert(KW_FAILOVER_PAUSE_EXPIRE_MS < KW_FAILOVER_CATCH_UP_MS,
+              "a new leader must have time to wait out an earlier RESUME");
+static_assert(KW_FAILOVER_HOLD_LEFT_MS > KW_LEASE_PROMISE_MS,
+              "an old primary that is cut off must lose its lease before its pause ends");
+static_assert(KW_FAILOVER_HOLD_LEFT_MS > KW_FAILOVER_DEMOTE_MS,
+              "the old primary must not resume its writes while the leader waits for it to step down");
+static_assert(KW_FAILOVER_HOLD_LEFT_MS > KW_REDIS_ELECTION_MS,
+              "the old primary must not resume its writes while its replica can still win an election");
+static_assert(KW_FAILOVER_LEAVING_MS >= KW_FAILOVER_CONFIRM_MS + KW_FAILOVER_CATCH_UP_MS + KW_FAILOVER_HOLD_MS,
+              "proxies must hold their steps until the latest possible PAUSE has expired");
 
 /* ---- Slot migration (meta/migration/migration.c) ---- */
 
@@ -159,5 +159,5 @@ _Static_assert(KW_FAILOVER_LEAVING_MS >= KW_FAILOVER_CONFIRM_MS + KW_FAILOVER_CA
 /* The leader stops waiting for a proxy that has not reported for this long. */
 #define KW_USERS_SILENT_MS 2000
 
-_Static_assert(KW_USERS_SILENT_MS > KW_USERS_REPORT_MS + KW_USERS_STALL_MS,
-               "a connected proxy that the leader skips must notice that it has stalled");
+static_assert(KW_USERS_SILENT_MS > KW_USERS_REPORT_MS + KW_USERS_STALL_MS,
+              "a connected proxy that the leader skips must notice that it has stalled");

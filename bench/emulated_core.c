@@ -14,7 +14,6 @@
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
@@ -58,7 +57,7 @@ static struct {
     struct loop_usage loops[LOOPS_MAX];
 } * shared;
 
-static _Thread_local struct {
+static thread_local struct {
     struct loop_usage *usage; /* NULL unless the thread is an event loop */
     int64_t charged_cpu_ns;   /* the thread's CPU clock when it was last charged */
     int64_t done_at_ns;       /* the real time at which the emulated core finishes the charged work */
@@ -131,7 +130,7 @@ time_t time(time_t *result) {
 
 /* For the kernel, an emulated deadline has long passed. Without this shift, background threads would spin. */
 int pthread_cond_timedwait(pthread_cond_t *cond, pthread_mutex_t *mutex, const struct timespec *deadline) {
-    static _Atomic(__typeof__(pthread_cond_timedwait) *) libc_wait;
+    static _Atomic(typeof(pthread_cond_timedwait) *) libc_wait;
     if (!libc_wait) libc_wait = dlsym(RTLD_NEXT, "pthread_cond_timedwait");
     if (!shared) return libc_wait(cond, mutex, deadline);
     struct timespec shifted = from_ns(to_ns(deadline) + real_ns(CLOCK_MONOTONIC) - emulated_ns());

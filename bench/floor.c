@@ -34,7 +34,7 @@ static char buffer[BUFFER_BYTES];
 static char *replies; /* as many copies as fit in a buffer, and at least one */
 static size_t reply_len, replies_len;
 
-KW_NORETURN static void die(const char *message) {
+[[noreturn]] static void die(const char *message) {
     (void)fprintf(stderr, "bench_floor: %s\n", message);
     exit(1);
 }

@@ -2,7 +2,7 @@
 #include "cluster/durability.h"
 
 const char *const kw_durability_names[] = {"0", "1", "2", "3", "4", "5", "in-sync", "auto", "off", NULL};
-_Static_assert(KW_ARRAY_LEN(kw_durability_names) == KW_DURABLE_OFF + 2, "each value has a name");
+static_assert(KW_ARRAY_LEN(kw_durability_names) == KW_DURABLE_OFF + 2, "each value has a name");
 
 struct kw_durability kw_durability_of_index(unsigned index) {
     KW_ASSERT(index <= KW_DURABLE_OFF);

@@ -37,7 +37,7 @@ static KW_INLINE uint32_t crc_of_block(const unsigned char *at, size_t len) {
     const unsigned char *end = at + len;
     uint32_t crc = 0;
 #define BYTE(n)                                                                                                        \
-    case n: crc ^= crc_table[(n)-1][end[-(n)]]; __attribute__((fallthrough))
+    case n: crc ^= crc_table[(n)-1][end[-(n)]]; [[fallthrough]]
     switch (len) {
         BYTE(16);
         BYTE(15);

@@ -98,15 +98,3 @@ function(kw_program name library)
   target_compile_options(${name} PRIVATE ${lto_compile_flags})
   target_link_libraries(${name} PRIVATE kw_version ${library})
 endfunction()
-
-# kw_embed(LIBRARY NAME HEADER FILE...)
-# Adds the concatenated files to LIBRARY as the string constant NAME, which HEADER declares.
-function(kw_embed library name header)
-  set(script ${PROJECT_SOURCE_DIR}/cmake/embed_text.cmake)
-  set(source ${CMAKE_CURRENT_BINARY_DIR}/${name}.c)
-  list(JOIN ARGN " " parts)
-  add_custom_command(OUTPUT ${source}
-    COMMAND ${CMAKE_COMMAND} -DOUT=${source} -DNAME=${name} -DHEADER=${header} "-DPARTS=${parts}" -P ${script}
-    DEPENDS ${ARGN} ${script} VERBATIM)
-  target_sources(${library} PRIVATE ${source})
-endfunction()

@@ -91,7 +91,7 @@ static size_t identity_print(char out[TEXT_MAX], const struct kw_disk_identity *
 /* Accepts only the canonical form: the parsed values are formatted again and compared with the input. */
 static bool identity_parse(const char *text, size_t len, struct kw_disk_identity *out) {
     char begun[4], retired[4], canonical[TEXT_MAX];
-    _Static_assert(KW_DISK_CLUSTER_MAX == 64, "the width in the format");
+    static_assert(KW_DISK_CLUSTER_MAX == 64, "the width in the format");
     if (sscanf(text, "keyway-meta %*u id %" SCNu64 " cluster%*c%64[^\n] begun %3s retired %3s incarnation %" SCNx64,
                &out->id, out->cluster, begun, retired, &out->incarnation) != 5)
         return false;

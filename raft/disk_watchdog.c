@@ -73,7 +73,7 @@ static void *log_stall(void *arg) {
 }
 
 /* The log file may be on the stalled disk, so a helper thread writes the message, with a timeout. */
-KW_NORETURN static void exit_stalled(uint64_t age_ms, unsigned limit_ms) {
+[[noreturn]] static void exit_stalled(uint64_t age_ms, unsigned limit_ms) {
     static struct stall_report report;
     const struct timespec step = {.tv_nsec = 1000000L};
     pthread_t logger;

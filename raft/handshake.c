@@ -32,10 +32,10 @@ enum {
     WELCOME_VERDICT = MAGIC,
     WELCOME_PROOF = WELCOME_VERDICT + VERDICT,
 };
-_Static_assert(HELLO_ADDRESS + KW_RAFT_ADDRESS_SIZE == KW_HANDSHAKE_HELLO, "an address fills the hello");
-_Static_assert(CHALLENGE_NONCE + KW_HANDSHAKE_NONCE == KW_HANDSHAKE_CHALLENGE, "the nonce ends the challenge");
-_Static_assert(WELCOME_PROOF + KW_HMAC_SIZE == KW_HANDSHAKE_WELCOME, "the proof ends the welcome");
-_Static_assert((int)KW_HANDSHAKE_PROOF == (int)VERDICT + (int)KW_HMAC_SIZE, "the proof is a verdict and its HMAC");
+static_assert(HELLO_ADDRESS + KW_RAFT_ADDRESS_SIZE == KW_HANDSHAKE_HELLO, "an address fills the hello");
+static_assert(CHALLENGE_NONCE + KW_HANDSHAKE_NONCE == KW_HANDSHAKE_CHALLENGE, "the nonce ends the challenge");
+static_assert(WELCOME_PROOF + KW_HMAC_SIZE == KW_HANDSHAKE_WELCOME, "the proof ends the welcome");
+static_assert((int)KW_HANDSHAKE_PROOF == (int)VERDICT + (int)KW_HMAC_SIZE, "the proof is a verdict and its HMAC");
 
 enum stage { WAIT_HELLO, WAIT_CHALLENGE, WAIT_PROOF, WAIT_WELCOME, ENDED };
 

@@ -534,7 +534,7 @@ int kw_raft_node_new(struct kw_raft_node **out, uv_loop_t *loop, const struct kw
 
 /* ---- accessors, and the statistics for INFO and STATUS */
 
-_Static_assert((int)KW_RAFT_NODE_GUARD_RULES == (int)KW_GUARD_RULE_COUNT, "each rule is shown");
+static_assert((int)KW_RAFT_NODE_GUARD_RULES == (int)KW_GUARD_RULE_COUNT, "each rule is shown");
 
 bool kw_raft_node_applying_local(const struct kw_raft_node *node) {
     return node->applying_local;

@@ -63,10 +63,10 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
     for (size_t i = 0; i < count; i++) bytes += pieces[i].len;
     kw_log_budget_reset(&node->log_budget, bytes);
     raft_set_snapshot_trailing(&node->raft, kw_log_budget_trailing(&node->log_budget, node->options.snapshot_entries));
-    _Static_assert(sizeof(struct kw_image_piece) == sizeof(struct raft_buffer) &&
-                       offsetof(struct kw_image_piece, base) == offsetof(struct raft_buffer, base) &&
-                       offsetof(struct kw_image_piece, len) == offsetof(struct raft_buffer, len),
-                   "a list of the one is a list of the other");
+    static_assert(sizeof(struct kw_image_piece) == sizeof(struct raft_buffer) &&
+                      offsetof(struct kw_image_piece, base) == offsetof(struct raft_buffer, base) &&
+                      offsetof(struct kw_image_piece, len) == offsetof(struct raft_buffer, len),
+                  "a list of the one is a list of the other");
     *bufs = (struct raft_buffer *)(uintptr_t)pieces;
     *n_bufs = (unsigned)count;
     return 0;

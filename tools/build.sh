@@ -4,15 +4,14 @@
 # The build directories and their CMake options. Sourced by ./dev and tests/run. Compiler and linker flags belong in cmake/,
 # so that a build without these scripts gets them too.
 
-# Let ccache share objects between build directories and between clones, whatever the locale. In depend mode, a miss does
-# not run the preprocessor twice.
-export CCACHE_DEPEND=1 CCACHE_NOHASHDIR=1 CCACHE_BASEDIR=$PWD CCACHE_SLOPPINESS=locale
+# Let ccache share objects between build directories and between clones, whatever the locale.
+export CCACHE_NOHASHDIR=1 CCACHE_BASEDIR=$PWD CCACHE_SLOPPINESS=locale
 
 # The options of build/ must not change a compiler flag, or `./dev test` would compile the programs of `./dev up` again. A
 # warning of a new compiler must not stop `./dev up`, so it is CI that rejects warnings in this directory.
 build_gcc_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_TESTS=ON)
 build_optimized_options=("${build_gcc_options[@]}" -DKEYWAY_WERROR=ON)
-build_clang_options=(-DCMAKE_C_COMPILER=clang -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
+build_clang_options=(-DCMAKE_C_COMPILER=clang-22 -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
 build_asan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=address,undefined)
 build_tsan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=thread)
 build_fuzz_options=("${build_asan_options[@]}" -DKEYWAY_TESTS=OFF -DKEYWAY_FUZZ=ON)
@@ -25,7 +24,8 @@ clang_format=clang-format-14
 # that compiles quickly. An existing one keeps its type, so nothing replaces the programs of `./dev build` with slower ones.
 build_configure() {
     local directory=$1 defaults=() text
-    command -v ccache >/dev/null && defaults+=(-DCMAKE_C_COMPILER_LAUNCHER=ccache)
+    # Only in depend mode does ccache notice a change in a file that #embed reads. A miss is also faster.
+    command -v ccache >/dev/null && defaults+=('-DCMAKE_C_COMPILER_LAUNCHER=env;CCACHE_DEPEND=1;ccache')
     [ "$directory" != build ] || [ -f build/build.ninja ] || defaults+=(-DCMAKE_BUILD_TYPE=Dev)
     if ! text=$(cmake -S . -B "$directory" -G Ninja "${defaults[@]}" "${@:2}" 2>&1); then
         printf '%s\n' "$text" >&2

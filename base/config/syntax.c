@@ -1,5 +1,6 @@
 /* The syntax of values: tokens and their quoting, lists, table entries and sizes. */
 #include <ctype.h>
+#include <stdckdint.h>
 
 #include "base/alloc.h"
 #include "base/args.h"
@@ -93,12 +94,11 @@ bool kw_config_syntax_parse_bytes(const char *text, size_t len, long long *value
     size_t digits = 0;
     long long sum = 0;
     for (; digits < len && isdigit((unsigned char)text[digits]); digits++) {
-        if (__builtin_mul_overflow(sum, 10, &sum) || __builtin_add_overflow(sum, text[digits] - '0', &sum))
-            return false;
+        if (ckd_mul(&sum, sum, 10) || ckd_add(&sum, sum, text[digits] - '0')) return false;
     }
     for (size_t i = 0; digits > 0 && i < KW_ARRAY_LEN(byte_units); i++) {
         if (kw_arg_is(&(struct kw_arg){text + digits, len - digits}, byte_units[i].suffix))
-            return !__builtin_mul_overflow(sum, byte_units[i].factor, value);
+            return !ckd_mul(value, sum, byte_units[i].factor);
     }
     return false;
 }

@@ -56,7 +56,7 @@ struct kw_stream_tls {
 };
 
 /* Accepted connections whose first message has arrived, oldest first. Only the first one's timer is running. */
-static _Thread_local TAILQ_HEAD(, kw_stream_tls) line;
+static thread_local TAILQ_HEAD(, kw_stream_tls) line;
 
 /* ---- the BIO ---- */
 

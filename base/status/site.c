@@ -109,7 +109,7 @@ static void serve_status(const struct call *call) {
 }
 
 #define PAGE_FILE(path, media, file)                                                                                   \
-    { path, serve_file, .content = KW_SITE_PAGE, .type = UTF8(media), .text = (file) }
+    { path, serve_file, .content = KW_SITE_PAGE, .type = UTF8(media), .text = (const char *)(file) }
 
 static const struct route routes[] = {
     {"/healthz", serve_health, .is_public = true},

@@ -26,7 +26,7 @@ enum {
     LABEL_BYTES = PUBLISHER_DIGITS + NUMBER_DIGITS + REQUEST_DIGITS + 3, /* a colon follows each field */
 };
 
-_Static_assert((int)LABEL_BYTES == (int)LOAD_MESSAGE_MIN, "the smallest message is a label");
+static_assert((int)LABEL_BYTES == (int)LOAD_MESSAGE_MIN, "the smallest message is a label");
 
 struct subscriber {
     struct load_conn conn;

@@ -9,7 +9,7 @@
 enum { LOAD_EXIT_FAILED = 1, LOAD_EXIT_USAGE = 2 };
 
 /* Prints the program name and the message to standard error, and exits. Any failure invalidates the measurement. */
-KW_NORETURN void load_die(const char *fmt, ...) KW_PRINTF(1, 2);
+[[noreturn]] void load_die(const char *fmt, ...) KW_PRINTF(1, 2);
 
 enum { LOAD_NS_PER_US = 1000, LOAD_US_PER_MS = 1000 };
 #define LOAD_NS_PER_SECOND 1000000000ULL

@@ -5,7 +5,6 @@
 #pragma once
 
 #include <hiredis/hiredis.h>
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "bench/load/options.h"

@@ -69,7 +69,7 @@ static const struct option table[] = {
 
 static const uint64_t FILL_BYTES_MAX = 8ULL << 30;
 
-KW_NORETURN static void usage_error(const char *fmt, ...) KW_PRINTF(1, 2);
+[[noreturn]] static void usage_error(const char *fmt, ...) KW_PRINTF(1, 2);
 
 static void usage_error(const char *fmt, ...) {
     char text[512];

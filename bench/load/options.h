@@ -1,7 +1,6 @@
 /* The command-line options of bench_load. Invalid options exit the process with status 2. */
 #pragma once
 
-#include <stdbool.h>
 #include <stdint.h>
 #include <sys/types.h>
 

@@ -4,8 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 enum load_workload_kind {
     LOAD_COMMANDS, /* requests and replies */
     LOAD_STREAM,   /* requests depend on earlier replies */

@@ -64,7 +64,7 @@ static const struct {
                  {"failover", META_WORK_FAILOVER, META_PUT}, {"lock-failover", META_WORK_FAILOVER, META_LOCK},
                  {"push", META_WORK_PUSH, META_PUT}};
 
-KW_NORETURN static void usage_error(const char *fmt, ...) KW_PRINTF(1, 2);
+[[noreturn]] static void usage_error(const char *fmt, ...) KW_PRINTF(1, 2);
 
 static void usage_error(const char *fmt, ...) {
     char text[512];

@@ -1,7 +1,6 @@
 /* The command-line options of bench_meta. Invalid options exit the process with status 2. */
 #pragma once
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "bench/load_meta/link.h"

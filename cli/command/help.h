@@ -4,7 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
 #include <stdio.h>
 
 /* The text of one page. Fields marked optional may be NULL. */

@@ -50,7 +50,7 @@ bool kw_cli_local_process_find_program(const char *name, char path[PATH_MAX]) {
 }
 
 /* Redirects the child's I/O, waits to be released, and execs. Uses only async-signal-safe calls. */
-KW_NORETURN static void child_run(char *const argv[], const char *cwd, const char *log, int go_fd, int error_fd) {
+[[noreturn]] static void child_run(char *const argv[], const char *cwd, const char *log, int go_fd, int error_fd) {
     char byte;
     int failure = 0;
     (void)setsid();

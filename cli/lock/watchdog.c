@@ -66,7 +66,7 @@ static void report_exec_failure(const char *program, int error) {
 }
 
 /* `parent_fd` reports end of file when keyway-cli dies. All signals are blocked. */
-KW_NORETURN static void watchdog_run(int parent_fd) {
+[[noreturn]] static void watchdog_run(int parent_fd) {
     (void)setsid(); /* signals for keyway-cli's group or terminal must not reach it */
     (void)dup2(parent_fd, STDIN_FILENO);
     (void)close_range(STDIN_FILENO + 1, ~0U, 0);
@@ -82,7 +82,7 @@ KW_NORETURN static void watchdog_run(int parent_fd) {
     _exit(0);
 }
 
-KW_NORETURN static void command_run(char *const argv[], const int go[2], const sigset_t *mask) {
+[[noreturn]] static void command_run(char *const argv[], const int go[2], const sigset_t *mask) {
     char byte;
     (void)close(go[1]);
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL); /* in case keyway-cli and the watchdog are killed together */

@@ -18,6 +18,10 @@
 #include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
 
+static const char node_conf[] = {
+#embed "node.conf" suffix(, 0)
+};
+
 enum {
     VERSION_TIMEOUT_MS = 10000,
     OLDEST_VERSION = 700,
@@ -106,7 +110,7 @@ static void append_slot_stats(struct kw_str *out, unsigned version) {
 
 void kw_cli_node_config_format(struct kw_str *out, const struct kw_cli_node_config *node) {
     struct kw_cli_login login = kw_cli_node_config_login();
-    kw_str_append_text(out, kw_cli_node_conf);
+    kw_str_append_text(out, node_conf);
     append_slot_stats(out, node->version);
     if (login.password != NULL) append_users(out, &login);
     kw_str_append_text(out, "\n");

@@ -16,9 +16,6 @@ struct kw_cli_node_config {
     unsigned version;      /* from kw_cli_node_config_version */
 };
 
-/* The text of node.conf. */
-extern const char kw_cli_node_conf[];
-
 /* The options and the handler of `keyway-cli node config`. The handler returns an enum kw_exit. */
 extern const struct kw_cli_option kw_cli_node_config_options[];
 int kw_cli_node_config_print(struct kw_cli_context *cli);

@@ -63,7 +63,7 @@ bool kw_namespace_shares_slot(unsigned slot) {
     return is_shared;
 }
 
-static _Thread_local struct kw_namespace database_0; /* its families are NULL until there are any */
+static thread_local struct kw_namespace database_0; /* its families are NULL until there are any */
 
 void kw_namespace_set_families(const struct kw_families *families) {
     /* Requests that are in flight may still ask for this namespace after its last family is gone. */

@@ -504,7 +504,7 @@ void kw_control_link_set_gate(struct kw_control_link *link, struct kw_control_li
 }
 
 const char *kw_control_link_address(const struct kw_control_link *link) {
-    static _Thread_local char text[INET6_ADDRSTRLEN];
+    static thread_local char text[INET6_ADDRSTRLEN];
     const struct sockaddr_storage *served = &link->memory.last_good;
     text[0] = '\0';
     if (served->ss_family) uv_ip_name((const struct sockaddr *)served, text, sizeof(text));

@@ -15,6 +15,10 @@
 #include "cluster/nodes/restart_risk.h"
 #include "cluster/redis_reply.h"
 
+static const char access_script[] = {
+#embed "access.lua" suffix(, 0)
+};
+
 /* The rows that the code below refers to. */
 enum { ROW_INFO, ROW_NODES, ROW_SCRIPT, ROW_CONFIG_SET, ROW_CONFIG_GET, ROW_GETUSER };
 
@@ -77,7 +81,7 @@ static const struct {
     {"CLIENT KILL", "ID 1", KW_CAN_MIGRATE},
     {"ACL DRYRUN", "user command", KW_CAN_PROBE},
 };
-_Static_assert(KW_ARRAY_LEN(commands) <= 64, "kw_node_access.denied has one bit per command");
+static_assert(KW_ARRAY_LEN(commands) <= 64, "kw_node_access.denied has one bit per command");
 
 struct check {
     struct kw_control_link *link;
@@ -187,7 +191,7 @@ static void send_script(struct check *check) {
     for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
         kw_str_printf(&lines, "%s %s\n", commands[i].name, commands[i].arguments);
     }
-    const char *argv[] = {"EVAL_RO", kw_node_access_script, "0", lines.data};
+    const char *argv[] = {"EVAL_RO", access_script, "0", lines.data};
     send_next(check, on_script, KW_ARRAY_LEN(argv), argv);
     kw_str_deinit(&lines);
 }

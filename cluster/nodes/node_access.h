@@ -22,8 +22,6 @@ enum kw_capability {
     KW_CAN_FAIL_OVER = KW_CAN_MONITOR | KW_CAN_CONFIGURE | KW_CAN_PROMOTE,
 };
 
-extern const char kw_node_access_script[]; /* access.lua */
-
 enum { KW_NODE_ACCESS_ERROR_SIZE = 128 };
 
 /* The result of a check. All zero means full access. */

@@ -3,7 +3,7 @@
 
 const char *kw_protection_name(enum kw_protection protection) {
     static const char *const names[] = {"protected", "no_replica", "no_module", "not_attached", "off", "unknown"};
-    _Static_assert(KW_ARRAY_LEN(names) == KW_PROTECTION_COUNT, "each state has a name");
+    static_assert(KW_ARRAY_LEN(names) == KW_PROTECTION_COUNT, "each state has a name");
     return names[protection];
 }
 

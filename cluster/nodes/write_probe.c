@@ -8,6 +8,10 @@
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 
+const char kw_probe_script[] = {
+#embed "script_probe.lua" suffix(, 0)
+};
+
 void kw_write_probe_init(struct kw_write_probe *probe, unsigned slot, const char *user) {
     *probe = (struct kw_write_probe){
         .argv = {"EVAL", kw_probe_script, "1", probe->key},

@@ -11,7 +11,7 @@
 #include "base/error.h"
 #include "cluster/slot.h"
 
-_Static_assert((int)KW_PROXY_ID_LEN == (int)KW_SHA1_HEX, "ids are digests");
+static_assert((int)KW_PROXY_ID_LEN == (int)KW_SHA1_HEX, "ids are digests");
 
 static bool is_address(const char *host) {
     struct in6_addr any;

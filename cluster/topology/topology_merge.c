@@ -28,8 +28,8 @@
 
 enum { TABLE_SIZE = 8192, NONE = 0xffff };
 
-_Static_assert(TABLE_SIZE >= 4 * KW_TOPO_NODES_MAX, "the id table stays sparse");
-_Static_assert((int)NONE > (int)KW_TOPO_NODES_MAX, "NONE is no index");
+static_assert(TABLE_SIZE >= 4 * KW_TOPO_NODES_MAX, "the id table stays sparse");
+static_assert((int)NONE > (int)KW_TOPO_NODES_MAX, "NONE is no index");
 
 /* A view, with its nodes mapped to merge indexes. */
 struct entry {

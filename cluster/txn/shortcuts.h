@@ -4,8 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 enum kw_shortcut {
     KW_SHORTCUT_COPIES,          /* module/txn/hop/key_copy.c */
     KW_SHORTCUT_MERGING,         /* proxy/txn/jobs/batch.c */

@@ -18,7 +18,7 @@
 
 enum { VERSION_DIGITS = 6, ENTRY_COUNT = 16, NAME_SIZE = 32 };
 
-_Static_assert(KW_FUNCTION_NO_CLUSTER == (int)ENTRY_COUNT, "the runner has an entry for each set of the other flags");
+static_assert(KW_FUNCTION_NO_CLUSTER == (int)ENTRY_COUNT, "the runner has an entry for each set of the other flags");
 
 static pthread_once_t once = PTHREAD_ONCE_INIT;
 static char name[NAME_SIZE];

@@ -22,8 +22,8 @@
 #define WRITE_QUEUE_BYTES_MAX (64 * MIB) /* scripts that were admitted but are not applied yet */
 #define OTHER_BYTES_MAX       (16 * MIB) /* slot map, users, settings, request IDs and the overhead of the caches */
 
-_Static_assert(KW_LOCK_QUOTA + KW_SCRIPT_CACHE_BYTES_MAX + WRITE_QUEUE_BYTES_MAX + OTHER_BYTES_MAX <= KW_API_BULK_MAX,
-               "a backup must fit when every quota and cache is full");
+static_assert(KW_LOCK_QUOTA + KW_SCRIPT_CACHE_BYTES_MAX + WRITE_QUEUE_BYTES_MAX + OTHER_BYTES_MAX <= KW_API_BULK_MAX,
+              "a backup must fit when every quota and cache is full");
 
 static void handle_backup(struct kw_api_call *call) {
     KW_ASSERT(call->linear);

@@ -2,7 +2,7 @@
 #include "base/sm.h"
 #include "meta/families/mover_internal.h"
 
-_Static_assert((int)KW_MOVER_STATE_COUNT <= (int)KW_SM_MAX_STATES, "each state needs a bit");
+static_assert((int)KW_MOVER_STATE_COUNT <= (int)KW_SM_MAX_STATES, "each state needs a bit");
 
 enum {
     PAUSES_KEYS = 1 << 0, /* clients wait for the keys that move */

@@ -8,7 +8,7 @@ static const uint32_t first_version[] = {
     [1] = 0,        /* every version reads it */
     [2] = 0x000300, /* adds the record USERS, and two values of `durable` */
 };
-_Static_assert(KW_ARRAY_LEN(first_version) == KW_FORMAT_LEVEL + 1, "each level has a row");
+static_assert(KW_ARRAY_LEN(first_version) == KW_FORMAT_LEVEL + 1, "each level has a row");
 
 static unsigned supported_level = KW_FORMAT_LEVEL;
 

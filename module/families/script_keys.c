@@ -20,7 +20,7 @@ struct renaming {
 
 /* Returns NULL if the rule is too large. All proxies send the same rule, so only the last one's index is kept. */
 static const struct kw_family_patterns *index_rule(struct kw_text rule) {
-    static _Alignas(struct kw_family_patterns) char index[MAX_INDEX_BYTES];
+    static alignas(struct kw_family_patterns) char index[MAX_INDEX_BYTES];
     static char last[MAX_RULE_BYTES];
     static size_t last_length;
     if (!kw_text_equals(rule, (struct kw_text){last, last_length})) {

@@ -139,7 +139,7 @@ static struct {
 } deferred;
 /* Indexed by a name's first letter and length, both modulo 32. Bit i is set if special_commands[i] may match. */
 static uint64_t candidates[32][32];
-_Static_assert(SPECIAL_COMMANDS <= 64, "each special command needs a bit");
+static_assert(SPECIAL_COMMANDS <= 64, "each special command needs a bit");
 
 void kw_filter_init(void) {
     for (size_t i = 0; i < SPECIAL_COMMANDS; i++)

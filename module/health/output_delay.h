@@ -2,7 +2,5 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 /* Call it on the main thread before and after each sleep, after the hooks of the lease. It cannot fail. */
 void kw_output_delay_on_loop(bool after_sleep);

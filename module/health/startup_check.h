@@ -1,8 +1,6 @@
 /* Guards against settings that lose data when the server starts. */
 #pragma once
 
-#include <stdbool.h>
-
 void kw_startup_check_init(void);
 /* Lets a disabled default user replay the append-only file. Call it once the server has loaded its users. */
 void kw_startup_check_allow_replay(void);

@@ -23,7 +23,7 @@ static int kept_fd = -1;  /* see write_file() */
 
 /* FNV-1a on words, because this runs for each confirmed write. The shift lets the high bits affect the low ones. */
 static uint64_t checksum(void) {
-    _Static_assert(sizeof(saved) % sizeof(uint64_t) == 0, "the file consists of words");
+    static_assert(sizeof(saved) % sizeof(uint64_t) == 0, "the file consists of words");
     uint64_t sum = KW_FNV1A64_INIT, word;
     for (size_t at = sizeof(saved.version) + sizeof(saved.checksum); at < sizeof(saved); at += sizeof(word)) {
         memcpy(&word, (const char *)&saved + at, sizeof(word));

@@ -20,8 +20,8 @@
 #include "module/server/node_table.h"
 
 enum { INLINE_BITS_SIZE = 256 };
-_Static_assert((int)KW_LEASE_RULE_MEMBERS_MAX < (int)KW_RECEIPT_REPLICAS_MAX,
-               "a receipt lists every member, and the node");
+static_assert((int)KW_LEASE_RULE_MEMBERS_MAX < (int)KW_RECEIPT_REPLICAS_MAX,
+              "a receipt lists every member, and the node");
 
 static struct kw_seal_rule *const rule = &kw_batches_rule;
 

@@ -6,6 +6,7 @@
 
 #include <ctype.h>
 #include <stdarg.h>
+#include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -186,7 +187,7 @@ static struct number parse_number(const char *text, size_t len, const char **tai
 /* Adds with saturation, because a server prints an underflowed counter as a huge unsigned number. */
 static long long saturating_add(long long a, long long b) {
     long long out;
-    return __builtin_add_overflow(a, b, &out) ? INT64_MAX : out;
+    return ckd_add(&out, a, b) ? INT64_MAX : out;
 }
 
 /* Appends the combination of two numbers. Returns false if either is not a number. */

@@ -46,7 +46,7 @@ static struct period periods[PERIODS];
 
 /* The gaps are random, because a fixed one would always hit the same command of a repeated pipeline. */
 bool kw_order_costs_is_due(void) {
-    static _Thread_local uint64_t random;
+    static thread_local uint64_t random;
     random = random * 6364136223846793005ULL + 1442695040888963407ULL; /* Knuth's MMIX generator */
     return (random >> 32) % KW_ORDER_COSTS_INTERVAL == 0;
 }

@@ -9,7 +9,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
 #include <uv.h>
 
 struct kw_fingerprint;

@@ -10,9 +10,9 @@ enum { FORM_BITS = 3, ROUND_BITS = 2, EXACT_BITS = 53 };
 static const struct {
     unsigned shard_bits, hash_bits; /* hash_bits is the width of each hash */
 } forms[] = {{4, 12}, {4, 9}, {4, 6}, {4, 2}, {10, 9}, {10, 6}, {10, 3}, {10, 0}};
-_Static_assert(KW_ARRAY_LEN(forms) == 1 << FORM_BITS, "every form has a number");
-_Static_assert(KW_SLOT_HISTORY_POSITIONS == 1 << 10, "as wide as in the last forms");
-_Static_assert(KW_SCAN_NODE_BITS == 64 - FORM_BITS - ROUND_BITS - 10, "what the last form leaves");
+static_assert(KW_ARRAY_LEN(forms) == 1 << FORM_BITS, "every form has a number");
+static_assert(KW_SLOT_HISTORY_POSITIONS == 1 << 10, "as wide as in the last forms");
+static_assert(KW_SCAN_NODE_BITS == 64 - FORM_BITS - ROUND_BITS - 10, "what the last form leaves");
 
 /* ---- Encoding */
 

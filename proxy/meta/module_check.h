@@ -1,7 +1,6 @@
 /* Stops a proxy at its start if a primary's module cannot serve it, and waiting would do harm. Main thread only. */
 #pragma once
 
-#include <stdbool.h>
 #include <uv.h>
 
 struct kw_primaries;

@@ -14,7 +14,7 @@ enum { RECENT_REPORTS = 64, COMMAND_REPEAT_US = 1000 * 1000, SCRIPT_REPEAT_US = 
 
 /* A script that flushes only in a rare case can run thousands of times per second, from many connections. */
 static bool is_repeated(const struct kw_flush_report *flush, uint64_t now_us) {
-    static _Thread_local struct {
+    static thread_local struct {
         uint32_t sender;
         uint64_t until_us;
     } recent[RECENT_REPORTS];

@@ -533,7 +533,7 @@ void kw_session_peer(const struct kw_session *session, char *out, size_t len) {
 }
 
 const char *kw_session_describe(const struct kw_session *session) {
-    static _Thread_local char text[256];
+    static thread_local char text[256];
     char peer[KW_ADDRESS_TEXT_SIZE];
     const char *name = session->cold ? session->cold->name : NULL;
     kw_session_peer(session, peer, sizeof(peer));

@@ -184,7 +184,7 @@ static bool needs_7_0_workaround(const struct kw_link *link) {
 
 int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching) {
     char watch[] = "*2\r\n$5\r\nWATCH\r\n$18\r\nkeyway:{....}locks\r\n";
-    _Static_assert(KW_SLOT_TAG_LEN == 4, "the tag replaces the dots");
+    static_assert(KW_SLOT_TAG_LEN == 4, "the tag replaces the dots");
     *watching = slot >= 0 && needs_7_0_workaround(link);
     if (!*watching) return 0;
     memcpy(strchr(watch, '.'), kw_slot_tag((unsigned)slot), KW_SLOT_TAG_LEN);

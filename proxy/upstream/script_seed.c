@@ -43,7 +43,7 @@ static void reseed_others(const struct kw_node *seeded, uint64_t previous, bool 
 }
 
 static bool is_due_for_all(void) {
-    static _Thread_local uint64_t last_ms;
+    static thread_local uint64_t last_ms;
     uint64_t now_ms = kw_clock_ms();
     if (now_ms - last_ms < RESEED_ALL_MS) return false;
     last_ms = now_ms;

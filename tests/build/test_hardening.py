@@ -54,7 +54,7 @@ def test_fortify_source(program):
 def test_code_generation_flags(program):
     """These flags leave no symbol behind, but GCC records them in the debug information, also for the LTO link."""
     strings = readelf(program, "--string-dump=.debug_str")
-    producers = [line for line in strings.splitlines() if re.search(r"GNU (C11|GIMPLE) \d", line)]
+    producers = [line for line in strings.splitlines() if re.search(r"GNU (C23|GIMPLE) \d", line)]
     if not producers:
         pytest.skip("requires a GCC build with debug information")
     flags = ["-fstack-protector-strong", "-fstack-clash-protection"]

@@ -13,7 +13,7 @@ import harness
 pytestmark = [pytest.mark.core, pytest.mark.once, pytest.mark.release_only]
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-PROJECT = """cmake_minimum_required(VERSION 3.22)
+PROJECT = """cmake_minimum_required(VERSION 4.4)
 project(probe VERSION 0.1.0 LANGUAGES NONE)
 include(cmake/version.cmake)
 file(WRITE ${PROJECT_BINARY_DIR}/version ${KEYWAY_VERSION})

@@ -12,7 +12,7 @@ def build(directory):
     """Returns the path of the program, or None if the build fails. Compiler errors go to standard error."""
     flags = subprocess.run(["pkg-config", "--cflags", "--libs", "hiredis", "libuv"], capture_output=True, text=True)
     program = os.path.join(directory, "hiredis_client")
-    argv = [os.environ.get("CC", "cc"), "-std=gnu11", "-O1", "-Wall", "-Wextra", "-Werror", "-o", program]
+    argv = [os.environ.get("CC", "cc"), "-std=gnu23", "-O1", "-Wall", "-Wextra", "-Werror", "-o", program]
     done = subprocess.run(argv + [os.path.join(HERE, "hiredis_client.c")] + flags.stdout.split())
     return program if flags.returncode == 0 and done.returncode == 0 else None
 

@@ -16,7 +16,7 @@ SCRIPTS += [f"tests/tools/{name}" for name in ("check.sh", "check_pages.py", "se
 SCRIPTS += [f"tests/lint/{name}" for name in ("new_files.py", "ruff.toml", "mypy.ini", "eslint.config.js", "package.json", "package-lock.json")]
 
 CMAKE_LISTS = """
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(small C)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 include_directories(.)

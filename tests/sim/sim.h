@@ -11,7 +11,6 @@
 #pragma once
 
 #include <raft.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -202,7 +201,7 @@ uint64_t sim_command_read(struct sim *sim, const void *bytes, size_t len);
 void sim_command_write(uint64_t command, uint8_t *bytes, size_t len);
 
 /* sim_check.c */
-KW_NORETURN void sim_fail(struct sim *sim, const char *fmt, ...) KW_PRINTF(2, 3);
+[[noreturn]] void sim_fail(struct sim *sim, const char *fmt, ...) KW_PRINTF(2, 3);
 void sim_trace(struct sim *sim, const struct sim_server *server, const char *fmt, ...) KW_PRINTF(3, 4);
 uint64_t sim_check_new_command(struct sim *sim);
 void sim_check_applied(struct sim_server *server, uint64_t command);

@@ -191,7 +191,7 @@ def test_crash_of_a_daemon_fails(run):
 @pytest.mark.parametrize("sanitizer, bug", [("address", "AddressSanitizer: heap-use-after-free"), ("undefined", "signed integer overflow")])
 def test_sanitizer_report_fails_even_if_the_output_is_discarded(run, tmp_path, sanitizer, bug):
     source = "#include <stdlib.h>\nint main(int n, char **v) { char *p = malloc(1); free(p); return *p * 0 + (n + 2147483647 > *p); }"
-    subprocess.run(["clang", "-w", "-fsanitize=" + sanitizer, "-x", "c", "-", "-o", tmp_path / "buggy"], input=source, text=True, check=True)
+    subprocess.run(["clang-22", "-w", "-fsanitize=" + sanitizer, "-x", "c", "-", "-o", tmp_path / "buggy"], input=source, text=True, check=True)
     result = run("def test_bug():\n    subprocess.run(['setarch', '-R', './buggy'], stderr=subprocess.DEVNULL)")
     assert_fails(result, "Sanitizer report", bug)
 

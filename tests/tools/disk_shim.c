@@ -23,7 +23,6 @@
 #include <linux/aio_abi.h>
 #include <pthread.h>
 #include <stdarg.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -47,7 +46,7 @@ struct fault {
 };
 
 /* Resolves the real function that this library overrides. */
-#define NEXT(name) ((__typeof__(&name))next(#name))
+#define NEXT(name) ((typeof(&name))next(#name))
 
 static void *next(const char *name) {
     void *found = dlsym(RTLD_NEXT, name);

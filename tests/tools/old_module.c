@@ -4,7 +4,6 @@
  * current version, and reports it like the module of 0.2.0.
  */
 #include <dlfcn.h>
-#include <stdbool.h>
 #include <string.h>
 
 #include "base/module_version.h"

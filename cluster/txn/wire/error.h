@@ -1,7 +1,6 @@
 /* Classifies the errors with which a node replies to a step. Each `reply` is RESP. Thread-safe. */
 #pragma once
 
-#include <stdbool.h>
 #include <stddef.h>
 
 /* Returns true for an error with which a node refused to start a step. Any other error may follow partial work. */

@@ -1,7 +1,6 @@
 /* Numbers the rejected commands, so that a proxy can keep a pipeline in order. See docs/decisions/0001-order.md. */
 #pragma once
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -1,7 +1,6 @@
 /* Reservations keep younger transactions from taking locks, so that a waiting request does not starve. */
 #pragma once
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "module/lib/key.h"

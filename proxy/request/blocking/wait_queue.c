@@ -394,7 +394,7 @@ int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req) {
 int kw_wait_queue_send(struct kw_link *link, struct kw_request *req) {
     const struct kw_waiter *waiter = waiter_of(req);
     char tag[] = "$33\r\nKW.FIRST:........................\r\n";
-    _Static_assert(KW_BLOCKING_NAME_LEN == 24, "the name replaces the dots");
+    static_assert(KW_BLOCKING_NAME_LEN == 24, "the name replaces the dots");
     if (!waiter || waiter->state != TAGGED) return kw_link_request_send(link, req, NULL, 0);
     memcpy(strchr(tag, ':') + 1, waiter->queue->name, KW_BLOCKING_NAME_LEN);
     return kw_link_request_send_prefixed(link, req, NULL, 0, &(struct kw_arg){tag, sizeof(tag) - 1});

@@ -1,8 +1,6 @@
 /* Holds the steps of transactions during a planned failover. Worker thread only. */
 #pragma once
 
-#include <stdbool.h>
-
 struct kw_txn_scheduler;
 struct kw_txn_transfer;
 struct kw_worker;

@@ -26,7 +26,7 @@ static const struct kw_sm door_sm = {
     .invariant = check_door,
 };
 
-KW_NORETURN void __wrap_kw_assert_failed(const char *cond, const char *file, int line);
+[[noreturn]] void __wrap_kw_assert_failed(const char *cond, const char *file, int line);
 void __wrap_kw_assert_failed(const char *cond, const char *file, int line) {
     mock_assert(0, cond, file, line);
     __builtin_trap();

@@ -52,8 +52,8 @@ static void run_pipeline(unsigned replies) {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof(address);
     uv_loop_t loop;
-    test = (__typeof__(test)){
-        .listener = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0), .peer = -1, .budget = 1 + replies};
+    test =
+        (typeof(test)){.listener = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0), .peer = -1, .budget = 1 + replies};
     assert_int_equal(bind(test.listener, (struct sockaddr *)&address, size), 0);
     assert_int_equal(listen(test.listener, 1), 0);
     assert_int_equal(getsockname(test.listener, (struct sockaddr *)&address, &size), 0);

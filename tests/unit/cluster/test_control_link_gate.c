@@ -35,7 +35,7 @@ static int connect_link(void **state KW_UNUSED) {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof(address);
     char ping[64];
-    test = (__typeof__(test)){.listener = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0), .peer = -1, .is_open = true};
+    test = (typeof(test)){.listener = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0), .peer = -1, .is_open = true};
     assert_int_equal(bind(test.listener, (struct sockaddr *)&address, size), 0);
     assert_int_equal(listen(test.listener, 1), 0);
     assert_int_equal(getsockname(test.listener, (struct sockaddr *)&address, &size), 0);

@@ -5,7 +5,7 @@
 #include "sim.h"
 
 static uint64_t successors[MAX_OPERATIONS]; /* a bit for each operation that must come later */
-_Static_assert(MAX_OPERATIONS <= 64, "each operation needs a bit");
+static_assert(MAX_OPERATIONS <= 64, "each operation needs a bit");
 
 static void add_edge(int earlier, int later) {
     if (earlier != later) successors[earlier] |= 1ULL << later;

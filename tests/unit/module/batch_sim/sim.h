@@ -77,7 +77,7 @@ extern struct simulation {
 /* test_batch_sim.c */
 unsigned below(unsigned limit);
 bool one_in(unsigned odds); /* never for 0 */
-_Noreturn void report_violation(const char *what);
+[[noreturn]] void report_violation(const char *what);
 void post(enum event_kind kind, uint64_t delay_us, int target, struct message *message);
 uint64_t network_delay_us(void);
 
