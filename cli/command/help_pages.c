@@ -114,7 +114,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
          "costliest prefix comes first. For each one, it shows what Keyway has done, and whether a key "
          "family or a numbered database would help. With the metadata service, it covers all proxies.\n\n"
          "It then lists the commands and keys that strict order has often delayed on the proxy that it queries, "
-         "with the remedies.",
+         "and the scripts that have taken the token for undeclared keys, with the remedies.",
      .examples = "# Query the proxy on 10.0.0.1\n"
                  "keyway-cli advice --proxy 10.0.0.1:7379"},
 
@@ -569,7 +569,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {"transactions list", "List the transactions that hold locks",
      .description = "Shows up to 10 locked keys per shard. ATTEMPTS counts those that a node did not survive. The "
                     "state is uncommitted, running, waiting (for another transaction's key) or parked. Only a "
-                    "parked transaction or an endless script needs your decision.",
+                    "parked transaction or an endless script needs your decision. The list also names the script "
+                    "that holds the token for undeclared keys.",
      .examples = "# Find a parked transaction\n"
                  "keyway-cli transactions list"},
 

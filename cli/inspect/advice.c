@@ -99,7 +99,7 @@ static int run(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_option options[] = {
-    {"order", NULL, "Show only the commands that strict order delays. JSON output has them only with this option.",
+    {"order", NULL, "Show only what strict order or the token delays. JSON output has that only with this option.",
      .flag = &only_order},
     KW_CLI_JSON_OPTION(0),
     {0},

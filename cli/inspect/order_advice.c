@@ -5,6 +5,7 @@
 
 #include "cli/lib/format.h"
 #include "cli/lib/json.h"
+#include "cli/lib/report.h"
 #include "cluster/acl/user.h"
 
 enum { REQUESTS_MIN = 500 }; /* in the last minute; occasional conflicts are normal, and need no remedy */
@@ -28,20 +29,45 @@ static const struct cause *find_cause(const char *name) {
     return NULL;
 }
 
+static void append_keys(const redisReply *row, struct kw_str *reason) {
+    const redisReply *keys = kw_redis_reply_map_get(row, "keys");
+    if (kw_redis_reply_len(keys) == 0) return;
+    kw_str_append_text(reason, " Keys: ");
+    kw_cli_json_append(reason, kw_cli_json_value(keys)); /* names may have any bytes */
+    kw_str_append_text(reason, ".");
+}
+
 static void explain(const redisReply *row, const struct cause *cause, struct kw_str *reason) {
     const char *user = kw_redis_reply_map_string(row, "user");
-    const redisReply *keys = kw_redis_reply_map_get(row, "keys");
     kw_str_printf(reason, "About %lld '%s' commands of user '%s' (%lld per second) %s.",
                   kw_redis_reply_map_int(row, "requests", 0), kw_redis_reply_map_string(row, "command"), user,
                   kw_redis_reply_map_int(row, "per_second", 0), cause->effect);
-    if (kw_redis_reply_len(keys) > 0) {
-        kw_str_append_text(reason, " Keys: ");
-        kw_cli_json_append(reason, kw_cli_json_value(keys)); /* names may have any bytes */
-        kw_str_append_text(reason, ".");
-    }
+    append_keys(row, reason);
     bool is_everyone = strcmp(user, KW_DEFAULT_USER) == 0;
     kw_str_printf(reason, " %s If these clients need no order or atomicity across slots, %s:", cause->remedy,
                   is_everyone ? "give them a user that opts out" : "let their user opt out");
+}
+
+static void explain_token(const redisReply *rows, const char *proxy, json_t *list, struct kw_str *text) {
+    static const char remedy[] = "Declare all keys in KEYS, or give them one hash tag or key family. See "
+                                 "docs/develop/cross-slot.md#undeclared-keys.";
+    size_t others = json_array_size(list);
+    KW_REDIS_REPLY_FOREACH (row, rows) {
+        if (strcmp(kw_redis_reply_map_string(row, "cause"), "token") != 0) continue;
+        long long calls = kw_redis_reply_map_int(row, "requests", 0);
+        struct kw_str reason = {0};
+        kw_str_printf(&reason, "%s took the token in %lld call%s of user '%s' in the last minute.",
+                      kw_redis_reply_map_string(row, "command"), calls, KW_CLI_PLURAL(calls),
+                      kw_redis_reply_map_string(row, "user"));
+        append_keys(row, &reason);
+        kw_str_printf(&reason, " %s", remedy);
+        if (json_array_size(list) == others)
+            kw_cli_format_line(text, "These scripts and functions on proxy %s take turns in the whole cluster:", proxy);
+        kw_cli_format_paragraph(text, "- ", kw_arg_of(reason.data));
+        json_array_append_new(
+            list, kw_cli_json_add(kw_cli_json_map(row), "{so ss}", "reason", kw_json_text(reason.data), "fix", ""));
+        kw_str_deinit(&reason);
+    }
 }
 
 json_t *kw_cli_order_advice_explain(const redisReply *rows, const char *proxy, struct kw_str *text) {
@@ -63,5 +89,6 @@ json_t *kw_cli_order_advice_explain(const redisReply *rows, const char *proxy, s
         kw_str_deinit(&reason);
         kw_str_deinit(&fix);
     }
+    explain_token(rows, proxy, list, text);
     return list;
 }

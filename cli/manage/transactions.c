@@ -161,6 +161,10 @@ static const char *state_of(const struct txn *txn) {
     return txn->is_waiting ? "waiting" : txn->is_committed ? "running" : "uncommitted";
 }
 
+static bool holds_token(const struct txn *txn) {
+    return txn->fields.has_token && kw_slot_set_has(&txn->slots, KW_TXN_TOKEN_SLOT);
+}
+
 static long long age_ms(const struct txn *txn) {
     long long age = (long long)(kw_clock_wall_us() / 1000) - txn->fields.start_ms;
     return age > 0 ? age : 0;
@@ -184,8 +188,9 @@ static json_t *txn_json(struct kw_cli_node_pool *pool, const struct txn *txn) {
         if (txn->parts[i].has_locks)
             (void)json_array_append_new(shards, part_json(primary_of(pool, i), &txn->parts[i]));
     }
-    return json_pack("{so sI ss sI so}", "id", kw_json_text(txn->id), "age_ms", (json_int_t)age_ms(txn), "state",
-                     state_of(txn), "attempts", (json_int_t)txn->failures, "shards", shards);
+    return json_pack("{so sI ss sb sI so}", "id", kw_json_text(txn->id), "age_ms", (json_int_t)age_ms(txn), "state",
+                     state_of(txn), "holds_token", holds_token(txn), "attempts", (json_int_t)txn->failures, "shards",
+                     shards);
 }
 
 static void add_row(struct kw_cli_table *table, struct kw_cli_node_pool *pool, const struct txn *txn) {
@@ -206,12 +211,23 @@ static void add_row(struct kw_cli_table *table, struct kw_cli_node_pool *pool, c
 
 static void print_list(struct kw_cli_node_pool *pool, const struct txn *list) {
     struct kw_cli_table table = {.titles = {"ID", ">AGE", "STATE", ">ATTEMPTS", "SHARDS", "KEYS"}};
-    const struct txn *parked = NULL;
+    const struct txn *parked = NULL, *holder = NULL;
     for (const struct txn *txn = list; txn != NULL; txn = txn->next) {
         add_row(&table, pool, txn);
         if (parked == NULL && txn->has_parked_slot) parked = txn;
+        if (holds_token(txn)) holder = txn;
     }
     kw_cli_table_output(&table, kw_cli_screen_width());
+    if (holder != NULL) {
+        (void)printf("\nTransaction %s holds the token.\n"
+                     "Other scripts that switch shards for undeclared keys cannot run until it has ended.\n",
+                     holder->id);
+    }
+    if (holder != NULL && !holder->has_parked_slot) {
+        (void)printf("If its script is endless, run:\n"
+                     "  keyway-cli transactions abort %s   # its writes until then remain; asks first\n",
+                     holder->id);
+    }
     if (parked == NULL) return;
     (void)printf("\nA parked transaction was running each time that a node failed. Its keys stay locked.\n"
                  "Unless it has hung a node, Keyway retries it once, when all nodes are up and its shard has had\n"

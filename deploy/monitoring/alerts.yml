@@ -89,6 +89,15 @@ groups:
             A node failed twice while it ran the transaction, and commands on its keys fail. Run `keyway-cli
             transactions list`, then retry or abort it. Keyway may retry it once, a minute after the nodes are back.
 
+      - alert: KeywayScriptHoldsToken
+        expr: max by (job) (keyway_cross_slot_token_held_seconds) > 30
+        labels: {severity: critical}
+        annotations:
+          summary: "One script has held the token for {{ $value }} seconds"
+          description: >-
+            Its keys are locked, and all other scripts that switch shards for undeclared keys wait or time out. Run
+            `keyway-cli transactions list`, and abort the script if it is endless.
+
       - alert: KeywayNodeDown
         expr: min by (job, node) (keyway_node_up) == 0
           unless on (node) (label_replace(keyway_node_up, "host_address", "$1", "node", "\\[?(.*?)\\]?:[0-9]+")

@@ -328,6 +328,11 @@ static const char *function_of(const struct kw_script_cache *cache, struct kw_ar
     return script ? script->function : NULL;
 }
 
+const char *kw_script_client_name(const struct kw_script_cache *cache, const char *digest) {
+    const char *function = function_of(cache, kw_arg_of(digest), true);
+    return function ? function : kw_script_original(cache, kw_arg_of(digest), true).data;
+}
+
 /* Moves the text before `mark` from `*rest` to `out`, and skips the mark. Returns false if there is none. */
 static bool copy_until(struct kw_arg *rest, const char *mark, struct kw_str *out) {
     const char *at = memmem(rest->data, rest->len, mark, strlen(mark));

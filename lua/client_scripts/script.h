@@ -105,6 +105,8 @@ struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw
 
 /* Returns the client's form of a variant's text or digest, borrowed. Returns any other argument unchanged. */
 struct kw_arg kw_script_original(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
+/* Returns the digest or the function's name by which the client knows a variant, borrowed. */
+const char *kw_script_client_name(const struct kw_script_cache *cache, const char *digest);
 /*
  * Appends a node's error message, with the digest or the function's name that the client knows instead of a variant's
  * digest. Some servers leave the digest out, so pass the text or digest that was `sent`, if it is at hand.

@@ -10,6 +10,7 @@
 #include "cluster/nodes/headroom.h"
 #include "cluster/nodes/protection.h"
 #include "proxy/admin/snapshot.h"
+#include "proxy/core/token_holder.h"
 #include "proxy/meta/sync.h"
 #include "proxy/order/locks.h"
 
@@ -48,6 +49,7 @@ static void write_totals(struct kw_exposition *e, const struct kw_admin_snapshot
         {"keyway_cross_slot_retries_total", KW_COUNTER, stats->txn_retries, "Repeated attempts of cross-slot transactions, for example after a lock conflict."},
         {"keyway_cross_slot_recoveries_total", KW_COUNTER, stats->txn_recoveries, "Cross-slot transactions that this proxy finished for a coordinator that had stopped."},
         {"keyway_cross_slot_parked_slots", KW_GAUGE, kw_order_locks_count_parked_slots(kw_clock_us()), "Slots in which a parked transaction holds locks."},
+        {"keyway_cross_slot_token_held_seconds", KW_GAUGE, kw_token_holder_seconds(kw_clock_us()), "How long one script has held the token for undeclared keys."},
         {"keyway_batches_committed_total", KW_COUNTER, stats->batches_committed, "Batches that this proxy has committed."},
         {"keyway_batches_aborted_total", KW_COUNTER, stats->batches_aborted, "Batches that were aborted, for example after a conflict. Their commands are retried."},
         {"keyway_batches_recovered_total", KW_COUNTER, stats->batches_recovered, "Batches that this proxy finished or discarded for a proxy that had stopped."},

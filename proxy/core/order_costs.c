@@ -66,15 +66,15 @@ static struct kw_arg restore_name(struct kw_arg stored, char buffer[NAME_MAX_BYT
     return name.data ? name : stored;
 }
 
-void kw_order_costs_record(const struct kw_pipeline *pipeline, enum kw_order_cost cost, const struct kw_command *cmd,
-                           struct kw_arg key) {
+static void record(const struct kw_pipeline *pipeline, enum kw_order_cost cost, const char *command,
+                   struct kw_arg key) {
     KW_ASSERT(cost < KW_ORDER_COSTS);
     char buffer[NAME_MAX_BYTES];
     struct kw_arg name = restore_name(key, buffer);
     KW_ASSERT(name.len <= NAME_MAX_BYTES);
     struct item item = {.cost = (uint8_t)cost};
     (void)snprintf(item.user, sizeof(item.user), "%s", kw_pipeline_client.user(pipeline));
-    (void)snprintf(item.command, sizeof(item.command), "%s", cmd ? cmd->name : "");
+    (void)snprintf(item.command, sizeof(item.command), "%s", command);
     memcpy(item.key, name.data, name.len);
 
     uint64_t now_us = kw_worker_now_us(pipeline->worker), number = now_us / PERIOD_US;
@@ -91,11 +91,20 @@ void kw_order_costs_record(const struct kw_pipeline *pipeline, enum kw_order_cos
     pthread_mutex_unlock(&lock);
 }
 
+void kw_order_costs_record(const struct kw_pipeline *pipeline, enum kw_order_cost cost, const struct kw_command *cmd,
+                           struct kw_arg key) {
+    record(pipeline, cost, cmd ? cmd->name : "", key);
+}
+
+void kw_order_costs_record_token(const struct kw_pipeline *pipeline, const char *script, struct kw_arg key) {
+    record(pipeline, KW_ORDER_COST_TOKEN, script, key);
+}
+
 /* ---- Ranking. The caller holds the lock. */
 
 struct rank {
     struct kw_arg item; /* borrowed from a sketch */
-    uint64_t samples;
+    uint64_t requests;
 };
 
 struct ranking {
@@ -111,13 +120,14 @@ static void rank_sketch(struct ranking *ranking, const struct kw_sketch *sketch)
         size_t at = 0;
         while (at < ranking->count && !kw_arg_same(ranking->ranks[at].item, counter->item)) at++;
         if (at == ranking->count) ranking->ranks[ranking->count++].item = counter->item;
-        ranking->ranks[at].samples += counter->count - counter->error;
+        bool is_sampled = counter->item.data[offsetof(struct item, cost)] != KW_ORDER_COST_TOKEN;
+        ranking->ranks[at].requests += (counter->count - counter->error) * (is_sampled ? KW_ORDER_COSTS_INTERVAL : 1);
     }
 }
 
 static int most_frequent_first(const void *a, const void *b) {
     const struct rank *one = a, *other = b;
-    if (one->samples != other->samples) return one->samples > other->samples ? -1 : 1;
+    if (one->requests != other->requests) return one->requests > other->requests ? -1 : 1;
     if (one->item.len != other->item.len) return one->item.len < other->item.len ? -1 : 1;
     return memcmp(one->item.data, other->item.data, one->item.len);
 }
@@ -136,16 +146,15 @@ static void print_keys(const struct ranking *keys, struct kw_arg group, struct k
 
 static void print_group(const struct rank *group, const struct ranking *keys, uint64_t span_ms, int resp,
                         struct kw_str *out) {
-    static const char *const causes[KW_ORDER_COSTS] = {"queued", "repeated", "alone"};
+    static const char *const causes[KW_ORDER_COSTS] = {"queued", "repeated", "alone", "token"};
     struct item item = {0};
     memcpy(&item, group->item.data, GROUP_BYTES);
-    uint64_t requests = group->samples * KW_ORDER_COSTS_INTERVAL;
     kw_str_resp_map(out, resp, 6);
     kw_str_resp_named_text(out, "cause", causes[item.cost]);
     kw_str_resp_named_text(out, "user", item.user);
     kw_str_resp_named_text(out, "command", item.command);
-    kw_str_resp_named_int(out, "requests", (long long)requests);
-    kw_str_resp_named_int(out, "per_second", (long long)(requests * 1000 / span_ms));
+    kw_str_resp_named_int(out, "requests", (long long)group->requests);
+    kw_str_resp_named_int(out, "per_second", (long long)(group->requests * 1000 / span_ms));
     kw_str_resp_text(out, "keys");
     print_keys(keys, group->item, out);
 }

@@ -14,6 +14,7 @@
 #include "base/resp/command.h"
 #include "cluster/failover/witness.h"
 #include "cluster/locked_slot.h"
+#include "proxy/core/token_holder.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/locks.h"
 #include "proxy/request/durable/durable.h"
@@ -100,6 +101,8 @@ static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
         struct kw_arg id = kw_resp_take_string(&reader);
         struct kw_locked_slot locked = kw_locked_slot_decode(kw_resp_take_integer(&reader));
         if (reader.failed) break;
+        if (locked.slot == KW_TXN_TOKEN_SLOT && kw_txn_id_parse(id).has_token)
+            kw_token_holder_note(id, kw_worker_now_us(sweep->scheduler->worker));
         if (locked.is_parked) { /* the node lists it only if its retry is due */
             snprintf(sweep->due_id, sizeof(sweep->due_id), "%.*s", KW_ARG(id));
         } else {

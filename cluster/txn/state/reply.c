@@ -164,6 +164,10 @@ void kw_txn_reply_timeout(struct kw_txn *txn) {
     } else if (txn->last_error.len) {
         kw_str_set(&txn->detail, txn->last_error.data, txn->last_error.len);
         kw_txn_reply_node_error(txn);
+    } else if (txn->attempt.has_token) {
+        kw_txn_reply_error(txn, "TIMEOUT ",
+                           "The keys or the token for undeclared keys were locked or unavailable for longer than "
+                           "'request-timeout'. Nothing was changed. Run `keyway-cli transactions list`.");
     } else {
         kw_txn_reply_error(
             txn, "TIMEOUT ",

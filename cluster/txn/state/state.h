@@ -7,13 +7,6 @@
 #include "cluster/slot_set.h"
 #include "cluster/txn/state/types.h"
 
-/*
- * A transaction waits for an undeclared key while it holds locks, so two such transactions could deadlock. Only the one
- * that has locked this name may do that. A 0.2.0 proxy appends a key prefix, and the nodes ignore that.
- */
-#define KW_TXN_TOKEN      "keyway:{@@@@}token:"
-#define KW_TXN_TOKEN_SLOT kw_slot_of_key(KW_TXN_TOKEN, sizeof(KW_TXN_TOKEN) - 1)
-
 enum {
     KW_TXN_MAX_DEADLINE_MS = 16000,
     KW_TXN_RENEW_US = 100 * 1000,

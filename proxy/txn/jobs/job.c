@@ -1,6 +1,8 @@
 /* Turns a job into a run of its own, and turns the reply of a run or a batch into that of the client's request. */
 #include "proxy/txn/jobs/job.h"
 
+#include "lua/client_scripts/script.h"
+#include "proxy/core/order_costs.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
@@ -93,6 +95,14 @@ static void record_writes(struct kw_pipeline *pipeline, const struct kw_txn_prog
     }
 }
 
+static void record_token(const struct kw_pipeline *pipeline, const struct kw_txn_program *program) {
+    struct kw_arg key = program->key_count > 0 ? program->keys[0]->name : kw_arg_of("");
+    for (size_t i = 0; i < program->source_count; i++) {
+        const char *script = kw_script_client_name(pipeline->worker->scripts.cache, program->sources[i].sha1);
+        kw_order_costs_record_token(pipeline, script, key);
+    }
+}
+
 /* A transaction can time out without reaching the shard that is down, because it waits for others that need it. */
 static void blame_outage(struct kw_worker *worker, const struct kw_txn_program *program, struct kw_str *reply) {
     struct kw_str outage = {0};
@@ -141,6 +151,7 @@ void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, c
     kw_script_strategy_learn(worker, program, summary);
     record_writes(client->pipeline, program);
     kw_txn_advice_sample(worker, program, summary, timing->elapsed_us);
+    if (summary->held_token && client->pipeline) record_token(client->pipeline, program);
     if (job->on_reply) {
         job->on_reply(job->ctx, reply);
         return;

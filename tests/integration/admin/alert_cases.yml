@@ -9,6 +9,7 @@ tests:
       - {series: 'keyway_requests_total', values: 0+1000x150}
       - {series: 'keyway_errors_total{code="WRONGTYPE"}', values: 0+500x150}
       - {series: 'keyway_errors_total{code="TIMEOUT"}', values: 0x60 0+50x90}
+      - {series: 'keyway_cross_slot_token_held_seconds', values: 30x60 60+60x90}
       - {series: 'keyway_node_up', values: 1x60 0x90}
       - {series: 'keyway_node_replication_up', values: 1x60 0x90}
       - {series: 'keyway_node_replication_lag_bytes', values: 500x60 50000000x90}
