@@ -8,10 +8,10 @@
 
 #include "base/alloc.h"
 #include "cluster/redis_reply.h"
+#include "lua/client_scripts/function_runner.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/script_facts.h"
 #include "lua/client_scripts/shebang.h"
-#include "lua/library/function_runner.h"
 #include "lua/library/library.h"
 #include "lua/scripts/embedded.h"
 

@@ -1,7 +1,7 @@
 /*
  * The clients' function libraries, as a node has listed them. A function that needs a preamble or cross-slot keys runs
  * as a script: the library's code, followed by a call to the registered callback. Any other runs in the function runner
- * (lua/library/function_runner.h). Not thread-safe.
+ * (lua/client_scripts/function_runner.h). Not thread-safe.
  */
 #pragma once
 

@@ -69,5 +69,5 @@ static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts, 
            !facts->stateful;
 }
 
-/* A function whose plan does not replace it runs in the function runner (lua/library/function_runner.h). */
+/* A function whose plan does not replace it runs in the function runner (lua/client_scripts/function_runner.h). */
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context);

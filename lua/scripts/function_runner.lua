@@ -1,5 +1,5 @@
 #!lua name=PROXY_NAME
--- Runs the proxy's copy of a client's function library, which it compiles once. See lua/library/function_runner.h.
+-- Runs the proxy's copy of a client's function library, which it compiles once. See lua/client_scripts/function_runner.h.
 --
 --   FCALL <name>_load 0 <digest> <code>                    compiles a library without its first line
 --   FCALL <name>_<flags> <numkeys> <key>... <arg>... <call>  calls one of its functions

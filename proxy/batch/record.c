@@ -11,7 +11,7 @@
 #include "base/resp/command.h"
 #include "base/resp/request_parser.h"
 #include "cluster/discovery/size_limits.h"
-#include "lua/library/function_runner.h"
+#include "lua/client_scripts/function_runner.h"
 #include "lua/registry/script_registry.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -8,7 +8,7 @@
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
-#include "lua/library/function_runner.h"
+#include "lua/client_scripts/function_runner.h"
 #include "lua/library/library.h"
 #include "lua/library/reserved.h"
 #include "proxy/request/fan_out.h"

@@ -4,7 +4,7 @@
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/request_parser.h"
-#include "lua/library/function_runner.h"
+#include "lua/client_scripts/function_runner.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link_internal.h"
 

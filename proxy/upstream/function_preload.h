@@ -1,6 +1,6 @@
 /*
- * Loads the function runner (lua/library/function_runner.h) and a library on a link before the first call that needs
- * them, so that pipelined commands stay in order. Worker thread only.
+ * Loads the function runner (lua/client_scripts/function_runner.h) and a library on a link before the first call that
+ * needs them, so that pipelined commands stay in order. Worker thread only.
  */
 #pragma once
 

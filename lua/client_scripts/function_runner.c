@@ -1,5 +1,5 @@
 /* Writes and reads the commands of lua/scripts/function_runner.lua, which describes them. */
-#include "lua/library/function_runner.h"
+#include "lua/client_scripts/function_runner.h"
 
 #include <ctype.h>
 #include <pthread.h>
