@@ -5,14 +5,17 @@
 #
 # On systems without apt, or with KEYWAY_NO_APT=1, it installs nothing and reports what is missing instead.
 
+# Debian's releases of these programs are too old. A group that lists one requires it on the PATH, in at least this version.
+declare -gA packages_toolchain=([gcc]='GCC 16' [cmake]='CMake 4.4' [node]='Node.js 26')
+
 # GCC needs make to run link-time optimization in parallel.
-packages_run=(gcc libc6-dev make cmake ninja-build ccache pkg-config libuv1-dev libhiredis-dev libjemalloc-dev
+packages_run=(gcc cmake binutils libc6-dev make ninja-build ccache pkg-config libuv1-dev libhiredis-dev libjemalloc-dev
     libssl-dev libjansson-dev libxxhash-dev libraft-dev redis-server redis-tools)
 packages_test=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev python3-pytest python3-pytest-xdist
     python3-pytest-timeout python3-redis python3-prometheus-client openssl)
 packages_format=(clang-format)
 packages_python=(python3)
-packages_lint=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev clang clang-tidy libclang-rt-dev python3)
+packages_lint=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev clang-22 clang-tidy-22 libclang-rt-22-dev python3)
 # CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
 packages_package=("${packages_run[@]}" dpkg-dev file liblz4-dev)
 # For arm64, the RPMs and the apt repository.
@@ -23,7 +26,7 @@ packages_release=("${packages_portable[@]}" ansible-core git podman python3 runc
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" git iproute2 lua-check mmdebstrap mypy shellcheck
     valkey-server valkey-tools
     # Client libraries and frameworks, and the load balancer in front of their proxies
-    haproxy nodejs npm php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
+    haproxy node php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
     php-symfony-redis-messenger python3-celery python3-django python3-django-redis python3-flask python3-flask-session
     python3-kombu python3-rq ruby-redis ruby-sidekiq)
 packages_all_tests=("${packages_ci[@]}" "${packages_package[@]}" "${packages_charts[@]}" "${packages_docs[@]}"
@@ -50,6 +53,25 @@ packages_policy_file=/usr/sbin/policy-rc.d
 packages_die() {
     printf 'dev: %s\n' "$*" >&2
     exit 1
+}
+
+# ---- The toolchain
+
+# packages_check_toolchain PROGRAM...: fails with one message that lists each program that is missing or too old.
+packages_check_toolchain() {
+    local program wanted found problems=''
+    for program in "$@"; do
+        wanted=${packages_toolchain[$program]}
+        if [[ ! $("$program" --version 2>/dev/null) =~ [0-9]+(\.[0-9]+)+ ]]; then
+            problems+=$'\n'"  $wanted or later: there is no working $program on the PATH"
+            continue
+        fi
+        found=${BASH_REMATCH[0]}
+        printf '%s\n' "${wanted##* }" "$found" | sort --version-sort --check=quiet ||
+            problems+=$'\n'"  $wanted or later: $(command -v "$program") is version $found"
+    done
+    [ -z "$problems" ] || packages_die "this command needs tools that ./dev does not install:$problems
+Nothing was installed. To get them, see \"Get the toolchain\" in docs/getting-started/install.md."
 }
 
 # ---- Systems without apt
@@ -80,7 +102,7 @@ packages_need_python() {
 # only by individual tests are not checked. The library versions match cmake/dependencies.cmake.
 packages_probe() {
     case $1 in
-        gcc | make | cmake | pkg-config | openssl | clang | clang-format | clang-tidy | file) packages_need_program "$1" ;;
+        make | pkg-config | openssl | clang-22 | clang-format | clang-tidy-22 | file) packages_need_program "$1" ;;
         git | mkdocs | podman | python3) packages_need_program "$1" ;;
         ansible-core) packages_need_program ansible-galaxy ;;
         ninja-build) packages_need_program ninja ;;
@@ -116,21 +138,9 @@ See docs/getting-started/install.md."
 
 # ---- Debian and its derivatives
 
-# Prints the version of a package, or nothing if it is not installed.
-packages_installed_version() {
-    # shellcheck disable=SC2016  # dpkg expands these fields.
-    { dpkg-query -W -f='${db:Status-Status} ${Version}\n' "$1" 2>/dev/null || true; } | sed -n 's/^installed //p'
-}
-
 # Prints the name and the version of each package that apt can install. One call can take seconds, so pass them all.
 packages_candidates() {
     LC_ALL=C apt-cache policy "$@" | awk '/^[^ ]/ { sub(/:.*/, ""); name = $0 } $1 == "Candidate:" && $2 != "(none)" { print name, $2 }'
-}
-
-# packages_clang_runtime VERSION: prints the name of the sanitizer runtime package for that version of clang.
-packages_clang_runtime() {
-    local version=${1#*:}
-    echo "libclang-rt-${version%%.*}-dev"
 }
 
 # Prints the arguments that are not installed or are too old.
@@ -143,21 +153,13 @@ packages_missing() {
     done < <(dpkg-query -W -f='${Package} ${db:Status-Status} ${Version}\n' "$@" 2>/dev/null || true)
     for package in "$@"; do
         version=${installed[$package]:-}
-        case $package in
-            # Third-party Node.js packages include npm and conflict with Debian's.
-            nodejs) version+=$(command -v node || true) ;;
-            npm) version+=$(command -v npm || true) ;;
-            libclang-rt-dev)
-                version=$(packages_installed_version "$(packages_clang_runtime "$(packages_installed_version clang)")")
-                ;;
-            libraft-dev)
-                # A libraft that was built from source also counts.
-                dpkg --compare-versions "${version:-0}" ge "$packages_raft_minimum" ||
-                    pkg-config --exists "raft >= $packages_raft_minimum" 2>/dev/null || echo "$package"
-                continue
-                ;;
-        esac
-        [ -n "$version" ] || echo "$package"
+        if [ "$package" = libraft-dev ]; then
+            # A libraft that was built from source also counts.
+            dpkg --compare-versions "${version:-0}" ge "$packages_raft_minimum" ||
+                pkg-config --exists "raft >= $packages_raft_minimum" 2>/dev/null || echo "$package"
+        elif [ -z "$version" ]; then
+            echo "$package"
+        fi
     done
 }
 
@@ -288,9 +290,6 @@ packages_install() (
         packages_add_backports
         packages_root apt-get update
     fi
-    if [[ " $* " == *" libclang-rt-dev "* ]]; then
-        regular=("${regular[@]/#libclang-rt-dev/$(packages_clang_runtime "$(packages_candidates clang | sed 's/.* //')")}")
-    fi
     packages_check_available "${regular[@]}"
 
     trap packages_policy_restore EXIT
@@ -333,9 +332,12 @@ packages_list() {
 
 # packages_ensure GROUP...: installs what the groups need. Exits on failure.
 packages_ensure() {
-    local list wanted missing
+    local list name toolchain=() wanted=() missing
     list=$(packages_list "$@") || exit 1
-    mapfile -t wanted <<<"$list"
+    for name in $list; do
+        if [ -n "${packages_toolchain[$name]:-}" ]; then toolchain+=("$name"); else wanted+=("$name"); fi
+    done
+    packages_check_toolchain "${toolchain[@]}"
     if [ -n "${KEYWAY_NO_APT:-}" ] || ! command -v dpkg-query >/dev/null || ! command -v apt-get >/dev/null; then
         packages_report_missing "${wanted[@]}"
         return

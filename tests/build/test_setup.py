@@ -55,6 +55,8 @@ class System:
         (home / "bin").mkdir()
         for name in REAL_TOOLS:
             (home / "bin" / name).symlink_to(shutil.which(name))
+        self.add_tool("gcc", "echo 'x86_64-linux-gnu-gcc (GCC) 16.1.0'")
+        self.add_tool("cmake", "echo 'cmake version 4.4.0'")
 
     def add_tool(self, name, body=""):
         path = self.home / "bin" / name
@@ -136,7 +138,27 @@ def test_other_releases_need_no_backports(system, codename):
     assert system.run("packages_ensure lint format").returncode == 0, system.text
     assert system.events[0] == "update"
     assert "backports" not in system.text
-    assert {"clang-format", "clang-tidy", "libclang-rt-14-dev", "libraft-dev"} <= set(system.events[-1].split())
+    assert {"clang-format", "clang-22", "clang-tidy-22", "libclang-rt-22-dev", "libraft-dev"} <= set(system.events[-1].split())
+
+
+def test_old_or_missing_toolchain_is_reported_before_any_change(system):
+    system.add_apt("bookworm")
+    system.add_tool("gcc", "echo 'gcc (Debian 12.2.0-14) 12.2.0'")
+    system.add_tool("cmake", "echo 'cmake version 4.3.9'")
+    assert system.run("packages_ensure ci").returncode == 1
+    assert system.events == [] and system.text.count("dev:") == 1
+    for text in ("GCC 16", "version 12.2.0", "CMake 4.4", "version 4.3.9", "Node.js 26", "no working node", "install.md"):
+        assert text in system.text
+    assert system.run("packages_ensure format").returncode == 0, "this group compiles nothing"
+
+
+@pytest.mark.parametrize("cmake", ["4.4.0", "4.10.1", "5.0.0-rc1"])
+def test_toolchain_is_never_installed(system, cmake):
+    system.add_apt("trixie")
+    system.add_tool("cmake", f"echo 'cmake version {cmake}'")
+    system.add_tool("node", "echo v26.0.0")
+    assert system.run("packages_ensure ci").returncode == 0, system.text
+    assert not {"gcc", "cmake", "node", "nodejs", "npm"} & set((system.home / "installed").read_text().split())
 
 
 def test_apt_is_not_run_when_nothing_is_missing(system):
@@ -168,17 +190,16 @@ def test_unprivileged_user_without_sudo(system):
 
 
 def test_other_distributions_report_everything_missing(system):
-    system.add_tool("gcc")
     system.add_tool("pkg-config", '[ "$2" = jemalloc ]')
     assert system.run("packages_ensure test").returncode == 1
     assert system.text.count("dev:") == 1
-    for name in "cmake ninja redis-server libuv hiredis OpenSSL Lua Jansson xxHash libraft cmocka pytest-xdist".split():
+    for name in "ninja redis-server libuv hiredis OpenSSL Lua Jansson xxHash libraft cmocka pytest-xdist".split():
         assert name in system.text
     assert "jemalloc" not in system.text and "gcc" not in system.text
 
 
 def test_other_distributions_with_everything_present(system):
-    for name in "gcc make cmake ninja pkg-config redis-server redis-cli".split():
+    for name in "make ninja pkg-config redis-server redis-cli".split():
         system.add_tool(name)
     assert system.run("packages_ensure run").returncode == 0
     assert system.log == []

@@ -2,8 +2,9 @@
 """Runs the README's commands on a minimal Debian system with empty apt lists, and an uptime of one minute.
 
 Requires root, mmdebstrap and the host's Debian mirror. The system runs in private mount and PID namespaces, so that no
-mount or process outlives this program. It shares only the network with the host, and root's compiler cache. The cache
-hides no missing package, because ccache reads the compiler and every header before it reuses an object.
+mount or process outlives this program. It shares only the network with the host, the host's GCC and CMake, which Debian
+lacks in the required versions, and root's compiler cache. The cache hides no missing package, because ccache reads the
+compiler and every header before it reuses an object.
 """
 
 import argparse
@@ -23,12 +24,14 @@ DEFAULT_PORT = 7379
 TIMEOUT_S = 3600
 UPTIME_S = 60
 
-# Arguments: the system's directory, the account, the host's compiler cache and the commands. This shell is process 1,
-# and stays to reap the daemons.
+# Arguments: the system's directory, the account, the host's compiler cache, the commands and the toolchain's
+# directories. This shell is process 1, and stays to reap the daemons.
 ENTER = r"""
 set -eu
 system=$1 account=$2 ccache=$3 commands=$4
+shift 4
 mount --bind "$system" "$system"
+for prefix; do mount --mkdir --bind --read-only "$prefix" "$system$prefix"; done
 mount --rbind /dev "$system/dev"
 mount --rbind /sys "$system/sys"
 mount -t proc proc "$system/proc"
@@ -119,6 +122,23 @@ def bootstrap(release, system):
     (system / "var/lib/apt/lists").mkdir()
 
 
+def lend_toolchain(system):
+    """Puts the host's GCC and CMake on the system's PATH. Returns the directories that must be mounted for them."""
+    # GCC's answer is PREFIX/lib/gcc/TARGET/VERSION/include, also through a wrapper script.
+    gcc = pathlib.Path(output_of("gcc", "-print-file-name=include").strip()).resolve().parents[4]
+    cmake = pathlib.Path(shutil.which("cmake")).resolve().parents[1]
+    prefixes = sorted({gcc, cmake})
+    if pathlib.Path("/usr") in prefixes:
+        sys.exit("Cannot lend a GCC or CMake in /usr to the minimal system. Install them as in docs/getting-started/install.md.")
+    for name in ("gcc", "cc", "cmake", "ctest"):
+        program = pathlib.Path(shutil.which("gcc" if name == "cc" else name)).resolve()
+        if any(program.is_relative_to(prefix) for prefix in prefixes):
+            (system / "usr/local/bin" / name).symlink_to(program)
+        else:
+            shutil.copy2(program, system / "usr/local/bin" / name)  # ccache recognizes a compiler by its size and time.
+    return prefixes
+
+
 def copy_sources(clone):
     for name in output_of("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", cwd=ROOT).split("\0"):
         if (ROOT / name).is_file():
@@ -153,12 +173,14 @@ def main():
         system = pathlib.Path(work, "system")
         clone = system / "srv/keyway"
         bootstrap(options.release, system)
+        toolchain = lend_toolchain(system)
+        account = "developer" if options.sudo else "root"
         copy_sources(clone)
         port = proxy_port()
         for name, script in {"./dev up": UP, "./dev test": TEST}.items():
             commands = (CHECK_UPTIME + script + CHECK_WARNINGS).format(port=port, options="" if port == DEFAULT_PORT else f"--port {port}")
             began = time.monotonic()
-            status = isolated("sh", "-c", ENTER, "sh", system, "developer" if options.sudo else "root", ccache, commands, options=just_booted())
+            status = isolated("sh", "-c", ENTER, "sh", system, account, ccache, commands, *toolchain, options=just_booted())
             print("%s took %d:%02d." % (name, *divmod(time.monotonic() - began, 60)), flush=True)
             if status != 0:
                 break
