@@ -28,7 +28,7 @@ import meta_harness
 import preflight
 import transaction_costs
 
-BASELINE = "997cb7a"
+BASELINE = "dd114b91"
 KEYWAY, REDIS = "Keyway", "Redis"
 HERE = os.path.dirname(os.path.abspath(__file__))
 
@@ -43,6 +43,7 @@ SCRIPTS = {
     "alias": "local rcall = redis.call return rcall('ZINCRBY', KEYS[1], 1, 'p')",
     "undeclared": "return redis.call('ZINCRBY', KEYS[1] .. 'ranking', 1, 'p')",
     "transfer": "redis.call('BITFIELD', KEYS[1], 'INCRBY', 'i32', 768, -1) return redis.call('BITFIELD', KEYS[2], 'INCRBY', 'i32', 768, 1)",
+    "pay": "redis.call('DECRBY', KEYS[1], 1) return redis.call('INCRBY', ARGV[1], 1)",
     "long-move": "for _ = 1, ARGV[1] do redis.call('XADD', KEYS[2], '*', 'id', redis.call('SPOP', KEYS[1])) end",
     "long-inboxes": "for _, id in ipairs(redis.call('SMEMBERS', KEYS[1])) do redis.call('SET', 'inbox:' .. id, 'event', 'EX', 300) end",
     "snapshot": "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}",
@@ -56,7 +57,7 @@ SIZE_ROWS = {
     "size-read": ("Read-only script", ["EVALSHA_RO %(scores)s 2 {a}zset%(size)d {b}zset%(size)d"]),
 }
 
-# ID: (title, command). The first two use a key without a hash tag, which the baseline copies if it cannot analyze the script.
+# ID: (title, command)
 SHARD_ROWS = {
     "shard-direct": ("Calls `redis.call` directly", "EVALSHA %(direct)s 1 ranking"),
     "shard-alias": ("Uses `local rcall = redis.call`", "EVALSHA %(alias)s 1 ranking"),
@@ -74,6 +75,7 @@ SMALL_ROWS = {
     "transfer-random-pair": ("Transfer, random key pair", 64, "EVALSHA %(transfer)s 2 __rand__ __rand__"),
     "transfer-hot-shard": ("Transfer, hot slot pair on one shard", 64, "EVALSHA %(transfer)s 2 {a}__rand__ {d}__rand__"),
     "transfer-hot-shards": ("Transfer, hot slot pair on two shards", 64, "EVALSHA %(transfer)s 2 {a}__rand__ {b}__rand__"),
+    "transfer-computed": ("Transfer to an undeclared key", 16, "EVALSHA %(pay)s 1 account:__rand__ account:__rand__"),
 }
 
 # ID, which also names the script: title. Neither loop can be prefetched.
@@ -90,7 +92,7 @@ class QueueRow(NamedTuple):
 BULLMQ = ["node", os.path.join(HERE, "bullmq_backlog.js")]
 LARAVEL = ["php", os.path.join(HERE, "laravel_backlog.php")]
 # Without a prefix, the queue and its delayed jobs happen to share a shard. With Laravel's default one, they do not, like two
-# thirds of all key pairs. The baseline rejects a script with two values above cross-slot-max-bytes on different shards.
+# thirds of all key pairs.
 LARAVEL_PREFIX = ["env", "REDIS_PREFIX=laravel-database-", *LARAVEL]
 QUEUE_ROWS = {
     "bullmq-empty": QueueRow("BullMQ, no backlog", BULLMQ, {}),
@@ -120,9 +122,9 @@ class System:
             self.primaries = [self.endpoint]
         else:
             with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
-                cluster = measure.cluster(3, replicas, 60000, module=name == KEYWAY)
-                meta = meta_harness.MetaCluster(1, {**baseline.meta_directives(), **baseline.without_slot_moves()})
-                baseline.attach(meta, cluster)
+                cluster = measure.cluster(3, replicas, 60000, module=True)
+                meta = meta_harness.MetaCluster(1, {**meta_harness.LONG_TIMEOUTS, **baseline.without_slot_moves()})
+                meta.attach(cluster)
                 settings = {"workers": 1, "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
                 self.endpoint = harness.Proxy(None, settings)
             self.pids = {"proxy": [self.endpoint.pid], "nodes": [node.proc.pid for node in cluster.nodes[:3]]}
@@ -155,7 +157,7 @@ class Run:
         self.options = options
         self.systems = [System(KEYWAY, harness.bin_path(""), options.replicas), System(REDIS, None, options.replicas)]
         if options.baseline:
-            self.systems.insert(1, System(BASELINE, baseline.build(BASELINE), options.replicas))
+            self.systems.insert(1, System(BASELINE, baseline.build(BASELINE, ("keyway-proxy", "keyway-meta", "keyway-module")), options.replicas))
         self.names = [system.name for system in self.systems]
         self.samples = collections.defaultdict(list)
         self.failures = {}
@@ -190,15 +192,6 @@ class Run:
         target = "≤ %s" % format(at_most, ",") if at_least is None else "≥ %s" % format(at_least, ",")
         met = value is not None and (value <= at_most if at_least is None else value >= at_least)
         self.verdicts.append([title, target, number(value, digits), "met" if met else "**missed**"])
-
-    def check_speedup(self, title, case, metric, at_least):
-        """Compares a rate with the baseline's. Any rate beats a baseline that rejects the work, but a timeout proves nothing."""
-        new = self.median(case, KEYWAY, metric)
-        if new and (case, BASELINE) in self.failures:
-            failure = self.failures[case, BASELINE]
-            self.verdicts.append([title, "≥ %d" % at_least, "%s %s" % (BASELINE, failure), "met" if failure == "rejected" else "unknown"])
-        elif BASELINE in self.names:
-            self.check(title, ratio(new, self.median(case, BASELINE, metric)), at_least=at_least)
 
 
 def number(value, digits=0):
@@ -281,10 +274,6 @@ def run_one_shard(run, rows):
     for row in rows:
         title = SHARD_ROWS[row][0]
         run.check("One-shard script that %s: extra Redis CPU time, µs" % (title[0].lower() + title[1:]), overhead(row, KEYWAY), at_most=20, digits=1)
-    if "shard-alias" in rows and BASELINE in run.names:
-        # Compares the total CPU times, because Keyway's extra time can be too close to zero to divide by.
-        saving = ratio(run.median("shard-alias", BASELINE, "nodes_us"), run.median("shard-alias", KEYWAY, "nodes_us"))
-        run.check("Script with `local rcall`: Redis CPU time of %s, relative to Keyway" % BASELINE, saving, at_least=1000, digits=0)
     table = [[SHARD_ROWS[row][0], *(run.cell(row, name, "nodes_us", 1) for name in run.names)] for row in rows]
     print_table("Redis CPU time of a one-shard script on %s members, µs" % number(members), ["Script", *run.names], table)
 
@@ -300,9 +289,9 @@ def run_small(run, rows):
         return {**result, **{group: seconds * 1e6 / result["requests"] for group, seconds in cpu.spent.items()}}
 
     run.measure(rows, sample)
-    for row in ("transfer-shards", "transfer-random-pair", "transfer-hot-shards"):
-        if row in rows:
-            run.check_speedup("%s: throughput relative to %s" % (SMALL_ROWS[row][0], BASELINE), row, "per_second", 1)
+    if "transfer-computed" in rows and BASELINE in run.names:
+        speedup = ratio(*(run.median("transfer-computed", name, "per_second") for name in (KEYWAY, BASELINE)))
+        run.check("%s: throughput relative to %s" % (SMALL_ROWS["transfer-computed"][0], BASELINE), speedup, at_least=3)
     for row, tagged in (("transfer-shards", "transfer-tag"), ("transfer-random-pair", "transfer-random-tag")):
         if row in rows and tagged in rows:
             cost = ratio(run.median(row, KEYWAY, "nodes"), run.median(tagged, KEYWAY, "nodes"))
@@ -364,7 +353,7 @@ def run_queues(run, rows):
     jobs = {row: {action: run.scaled(count) for action, count in QUEUE_ROWS[row].jobs.items()} for row in rows}
     titles = {row: QUEUE_ROWS[row].title.format(**jobs[row]) for row in rows}
 
-    # The baseline would take an hour to enqueue a backlog. Create each one on Redis, and copy it before every measurement.
+    # Create each backlog on Redis, and copy it before every measurement.
     redis, backlogs = run.systems[-1], {}
     for row in rows:
         for action, count in jobs[row].items():
@@ -393,11 +382,9 @@ def run_queues(run, rows):
         if empty in rows:
             slowdown = ratio(run.median(empty, KEYWAY, "result"), run.median(row, KEYWAY, "result"))
             run.check("%s: time per job relative to no backlog" % titles[row], slowdown, at_most=1.2)
-        run.check_speedup("%s: throughput relative to %s" % (titles[row], BASELINE), row, "result", 10)
     print_table("Job queues in database 0", ["Workload", "Unit", *run.names], table)
 
 
-# The queues run last, because they can leave the baseline with unfinished work.
 SECTIONS = [(run_sizes, SIZE_ROWS), (run_one_shard, SHARD_ROWS), (run_small, SMALL_ROWS), (run_long, LONG_ROWS), (run_queues, QUEUE_ROWS)]
 
 
