@@ -27,6 +27,9 @@ class InterruptedLoops(FaultTest):
         self.schedule = self.cluster.key(HOME, "schedule")
         self.attempts, self.queue = self.cluster.key(PARTICIPANT, "attempts"), self.cluster.key(PARTICIPANT, "queue", 1)
         self.gate, self.other = self.cluster.key(OTHER, "gate"), self.cluster.primary_of(OTHER)
+        # With this many keys, it takes the token at once instead of running on copies.
+        keys = [self.schedule, self.attempts, self.queue] + ["%s:unused%d" % (self.schedule, number) for number in range(16)]
+        self.call = ("EVAL", SCRIPT, len(keys), *keys, self.gate)
         self.c.ok("ZADD", self.schedule, *[word for job in JOBS for word in (0, job)])
         self.c.ok("HSET", self.attempts, *[word for job in JOBS for word in (job, 5)])
 
@@ -42,7 +45,7 @@ class InterruptedLoops(FaultTest):
         """Holds the loop, with deferred writes, until open_gate(). Returns a function that reads its reply."""
         self.other("EVAL", ENTER_AND_CALL, 0, "HSET", lock_hash(self.gate), self.gate, "holder")
         self.addCleanup(self.open_gate)
-        reply = send(client or self.client(), [("EVAL", SCRIPT, 3, self.schedule, self.attempts, self.queue, self.gate)])
+        reply = send(client or self.client(), [self.call])
         primaries = (self.home, self.participant)
 
         def waits(node):
@@ -89,10 +92,9 @@ class InterruptedLoops(FaultTest):
         self.assertFinishedOnce()
 
     def test_a_slot_migrates_in_the_middle_of_the_loop(self):
-        call = ("EVAL", SCRIPT, 3, self.schedule, self.attempts, self.queue, self.gate)
         slot = harness.slot_of(self.gate)
         move = self.cluster.move(slot, self.participant).begin()
-        reply = send(self.client(), [call])
+        reply = send(self.client(), [self.call])
         wait_until(lambda: max(self.progress()) == 40, what="the loop to reach the migrating slot")
         move.move_all().finish()
         self.addCleanup(self.cluster.migrate_slot, slot, self.other)

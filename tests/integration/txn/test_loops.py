@@ -7,6 +7,7 @@ import pytest
 import harness
 import loop_scripts
 from cross_slot_comparison import WARM_UP_CALLS, ComparisonTest, multi, to_argv
+from held_transactions import opt_out
 
 KEYS = 300
 MAX_HOPS = 60  # one per switch would be about 200
@@ -188,6 +189,7 @@ class Loops(ComparisonTest):
 
     def test_a_large_read_spreads_its_watches(self):
         """WATCH takes quadratic time on one connection. Each connection validates with its own EXEC."""
+        opt_out(self.c)  # a strict client's read is a queued batch, which watches nothing
         keys = ["string:%d" % id_ for id_ in range(900)]
         self.c.ok("MSET", *[word for key in keys for word in (key, 0)])
         read = [to_argv(step) for step in multi(*[("GET", key) for key in keys])]
