@@ -17,6 +17,8 @@
  *   tentative             The next notifications come from a step that may be undone. One of these two follows:
  *   final                 Its writes remain.
  *   undone                They do not, so its notifications are internal, except for expirations and evictions.
+ *   expirations STATE     With "tentative", that step causes the next expirations, so they can be undone too. With
+ *                         "real", it no longer does.
  *   import FIRST-LAST     Notifications for these slots now come from the migration.
  *   imported FIRST-LAST   The node has taken over the slots, so later ones come from clients.
  *   role ROLE             The node is now a "primary" or a "replica".

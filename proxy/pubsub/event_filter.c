@@ -43,7 +43,8 @@ void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification 
     }
     notification->awaits_release = filter->hold_deadline_us && (restores || kw_arg_equals(*event, "new"));
     notification->awaits_slots = kw_slot_set_has(&filter->foreign, slot_of(notification));
-    notification->is_tentative = filter->is_tentative && !is_expiration_or_eviction(event);
+    notification->is_tentative =
+        filter->is_tentative && (filter->has_tentative_expirations || !is_expiration_or_eviction(event));
     filter->needs_slots |= notification->awaits_slots;
     if (filter->head) {
         filter->tail->next = notification;
@@ -87,7 +88,7 @@ static void end_tentative(struct kw_event_filter *filter, bool is_undone) {
         queued->dropped |= queued->is_tentative && is_undone;
         queued->is_tentative = false;
     }
-    filter->is_tentative = false;
+    filter->is_tentative = filter->has_tentative_expirations = false;
 }
 
 static void end_marker(struct kw_event_filter *filter) {
@@ -122,6 +123,10 @@ void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *m
         end_tentative(filter, kw_arg_equals(verb, "undone"));
         filter->is_tentative = kw_arg_equals(verb, "tentative");
         filter->tentative_deadline_us = now_us + MARKER_TIMEOUT_US;
+        return;
+    }
+    if (kw_arg_equals(verb, "expirations")) {
+        filter->has_tentative_expirations = kw_arg_equals(operand, "tentative");
         return;
     }
     if (kw_arg_equals(verb, "role")) {

@@ -24,6 +24,7 @@ struct kw_event_filter {
     bool needs_slots;                    /* a queued notification waits for kw_event_filter_set_slots() */
     bool muted;
     bool is_tentative;              /* a "tentative" marker is in effect */
+    bool has_tentative_expirations; /* it applies to expirations too */
     bool is_replica;                /* its notifications repeat those of its primary */
     char alias[16];                 /* the EVENT of an "as" marker, or "" */
     struct kw_str deferred;         /* owned; the KEY of a "defer" marker, or empty */

@@ -22,6 +22,11 @@ bool kw_hop_leave_undo(struct kw_hop *h) {
 }
 
 void kw_hop_reject_script(struct kw_hop *h, struct kw_text reason, struct kw_text fix) {
+    /* Failing now would drop the deferred writes, but keep later ones. The hop that runs them gets here again. */
+    if (h->journal.deferred) {
+        kw_journal_suspend(h, h->journal.deferred);
+        return;
+    }
     bool has_lasting_writes = h->has_written && !h->undo.is_active;
     struct kw_text impact =
         has_lasting_writes ? TEXT(" Its earlier writes remain. ") : TEXT(" It has changed nothing. ");

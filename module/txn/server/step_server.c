@@ -503,6 +503,7 @@ static struct kw_step_server server = {
     .get_score = get_score,
     .visit_scores = visit_scores,
     .sends_notifications = sends_notifications,
+    .is_valkey = kw_server_info_is_valkey,
     .notify = notify,
     .is_awaited = is_awaited,
     .unblock = unblock,

@@ -117,6 +117,7 @@ struct kw_step_server {
     bool (*may_have_field_ttls)(void);
     /* Returns false if keyspace notifications are turned off. */
     bool (*sends_notifications)(void);
+    bool (*is_valkey)(void);
     /* Publishes a generic keyspace notification. */
     void (*notify)(const char *event, struct kw_text key);
     /* Returns true if a client waits for the key's next element, and the key has fewer elements than this. */

@@ -52,7 +52,7 @@ static bool keeps_value(struct kw_undo_call *call) {
     double time_ms = (double)time * (kw_undo_log_name_letter(call, 0) == 'p' ? 1 : 1000);
     bool is_absolute = kw_undo_log_name_letter(call, call->argv.items[0].len - 1) == 't';
     if (is_absolute) time_ms -= (double)call->undo->step->server->now_ms();
-    return time_ms > MIN_SAFE_TTL_MS;
+    return time_ms > (double)MIN_SAFE_TTL_MS;
 }
 
 /* These two accept the keys that a command only reads. It writes to its first key, or to those after the first. */
@@ -87,6 +87,7 @@ enum {
     MAY_FOLLOW_REMOVAL = 1 << 0, /* it is correct on a stream with postponed removals */
     ONLY_EXPIRY = 1 << 1,        /* if `save` succeeds, it changes only the expiry time */
     MESSAGE = 1 << 2,
+    FIELD_EXPIRY = 1 << 3, /* it can set a field's expiry time */
 };
 
 struct rule {
@@ -136,15 +137,15 @@ static const struct rule rules[] = {
     {"hsetnx", KW_TYPE_HASH, 0, kw_undo_members_save_field_pairs, NULL},
     {"hincrby", KW_TYPE_HASH, 0, kw_undo_members_save_field_pairs, NULL},
     {"hincrbyfloat", KW_TYPE_HASH, 0, kw_undo_members_save_field_pairs, NULL},
-    {"hdel", KW_TYPE_HASH, 0, kw_undo_members_save_fields, NULL},
-    {"hexpire", KW_TYPE_HASH, 0, kw_undo_members_save_fields, NULL},
-    {"hexpireat", KW_TYPE_HASH, 0, kw_undo_members_save_fields, NULL},
-    {"hpexpire", KW_TYPE_HASH, 0, kw_undo_members_save_fields, NULL},
-    {"hpexpireat", KW_TYPE_HASH, 0, kw_undo_members_save_fields, NULL},
+    {"hdel", KW_TYPE_HASH, 0, kw_undo_members_save_removed_fields, NULL},
+    {"hexpire", KW_TYPE_HASH, FIELD_EXPIRY, kw_undo_members_save_fields, NULL},
+    {"hexpireat", KW_TYPE_HASH, FIELD_EXPIRY, kw_undo_members_save_fields, NULL},
+    {"hpexpire", KW_TYPE_HASH, FIELD_EXPIRY, kw_undo_members_save_fields, NULL},
+    {"hpexpireat", KW_TYPE_HASH, FIELD_EXPIRY, kw_undo_members_save_fields, NULL},
     {"hpersist", KW_TYPE_HASH, 0, kw_undo_members_save_fields, NULL},
-    {"hgetdel", KW_TYPE_HASH, 0, kw_undo_members_save_fields, NULL},
-    {"hgetex", KW_TYPE_HASH, 0, kw_undo_members_save_fields, NULL},
-    {"hsetex", KW_TYPE_HASH, 0, kw_undo_members_save_fields, NULL},
+    {"hgetdel", KW_TYPE_HASH, 0, kw_undo_members_save_removed_fields, NULL},
+    {"hgetex", KW_TYPE_HASH, FIELD_EXPIRY, kw_undo_members_save_fields, NULL},
+    {"hsetex", KW_TYPE_HASH, FIELD_EXPIRY, kw_undo_members_save_fields, NULL},
 
     {"sadd", KW_TYPE_SET, 0, NULL, kw_undo_members_run_set_change},
     {"srem", KW_TYPE_SET, 0, NULL, kw_undo_members_run_set_change},
@@ -279,6 +280,32 @@ static void mark_start(struct kw_undo *undo) {
     undo->is_marked = kw_txn_notification_mark(server, &undo->step->scratch, TEXT("tentative"));
 }
 
+/* Returns true if the call may set an expiry time that has passed. `rule` may be NULL. */
+static bool may_expire_at_once(struct kw_undo_call *call, const struct rule *rule) {
+    /* Redis reports such a field as deleted, and the call may find others that have really expired. */
+    if (rule && rule->traits & FIELD_EXPIRY) return call->undo->step->server->is_valkey();
+    if (rule) return rule->traits & ONLY_EXPIRY && !keeps_value(call);
+    for (size_t at = 2; at < call->argv.count; at++) {
+        struct kw_text option = call->argv.items[at];
+        if (kw_text_is(option, "exat") || kw_text_is(option, "pxat") || kw_text_is(option, "absttl")) return true;
+    }
+    return false;
+}
+
+/*
+ * The server can report the result of such a call as an expiration, which the proxies would deliver even if the step is
+ * rolled back. A real one cannot occur between these markers, because saving the keys has already looked them up.
+ */
+static struct kw_text run_expiring(struct kw_undo_call *call, unsigned flags) {
+    struct kw_step *s = call->undo->step;
+    (void)kw_txn_notification_mark(s->server, &s->scratch, TEXT("expirations tentative"));
+    struct kw_text reply = kw_step_command_call(s, call->argv, flags);
+    /* Redis 7.0 deletes the key only at its next lookup. */
+    for (size_t i = 0; i < call->keys.count; i++) (void)s->server->inspect(call->keys.items[i]);
+    (void)kw_txn_notification_mark(s->server, &s->scratch, TEXT("expirations real"));
+    return reply;
+}
+
 static bool prepare_write(struct kw_undo_call *call) {
     struct kw_undo *undo = call->undo;
     const struct rule *rule = find_rule(call->argv);
@@ -298,6 +325,7 @@ static bool prepare_write(struct kw_undo_call *call) {
         /* An internal key stands for a whole shard, as in a flush. */
         if (kw_key_is_internal(call->keys.items[call->index]) || !save_key(call, rule)) return false;
     }
+    if (undo->is_marked && may_expire_at_once(call, rule)) undo->run = run_expiring;
     return true;
 }
 

@@ -13,6 +13,9 @@
 
 /* ---- Hashes */
 
+/* The servers' defaults of 'hash-max-listpack-entries' and 'hash-max-listpack-value'. */
+enum { MAX_COMPACT_FIELDS = 512, MAX_COMPACT_BYTES = 64 };
+
 /* HSET removes a field's TTL, so this inverse must run after that one. */
 static void save_field_ttl(struct kw_undo_call *call, struct kw_text field) {
     struct kw_undo *undo = call->undo;
@@ -28,11 +31,33 @@ static void save_field_ttl(struct kw_undo_call *call, struct kw_text field) {
     kw_undo_log_add(undo, LIST(TEXT("HPEXPIREAT"), key, time, TEXT("FIELDS"), TEXT("1"), field));
 }
 
-static bool save_fields(struct kw_undo_call *call, size_t stride) {
+/*
+ * A compact hash lists its fields in the order of their insertion, and applications rely on that. A script that moves
+ * them to a list on another shard would start over with the first field at the end. Such a hash is therefore saved
+ * whole before a call that removes a field, or has one that is too long for this encoding.
+ */
+static bool is_ordered(struct kw_undo_call *call) {
+    if (call->info.length < 2 || call->info.length > MAX_COMPACT_FIELDS) return false;
+    struct kw_text reply = kw_undo_log_read(call->undo, LIST(TEXT("OBJECT"), TEXT("ENCODING"), call->key->name));
+    return kw_text_contains(reply, "listpack");
+}
+
+static bool has_long_argument(const struct kw_undo_call *call) {
+    for (size_t at = 2; at < call->argv.count; at++)
+        if (call->argv.items[at].len > MAX_COMPACT_BYTES) return true;
+    return false;
+}
+
+static bool save_fields(struct kw_undo_call *call, size_t stride, bool may_remove) {
     struct kw_step *s = call->undo->step;
     struct kw_text key = call->key->name;
+    if (has_long_argument(call) && is_ordered(call)) return false;
     for (size_t at = 2; at < call->argv.count; at += stride) {
         struct kw_text field = call->argv.items[at], value = s->server->get_field(&s->scratch, key, field);
+        if (value.data && may_remove) {
+            if (is_ordered(call)) return false;
+            may_remove = false; /* one check is enough */
+        }
         if (value.data && call->info.may_have_field_ttls) save_field_ttl(call, field);
         kw_undo_log_add(call->undo,
                         value.data ? LIST(TEXT("HSET"), key, field, value) : LIST(TEXT("HDEL"), key, field));
@@ -42,12 +67,17 @@ static bool save_fields(struct kw_undo_call *call, size_t stride) {
 
 /* HSET key field value ..., and the commands with one such pair. */
 bool kw_undo_members_save_field_pairs(struct kw_undo_call *call) {
-    return save_fields(call, 2);
+    return save_fields(call, 2, false);
 }
 
 /* Any argument may be a field. */
 bool kw_undo_members_save_fields(struct kw_undo_call *call) {
-    return save_fields(call, 1);
+    return save_fields(call, 1, false);
+}
+
+/* HDEL and HGETDEL */
+bool kw_undo_members_save_removed_fields(struct kw_undo_call *call) {
+    return save_fields(call, 1, true);
 }
 
 /* ---- Sets */

@@ -3,7 +3,7 @@
 
 #include "module/txn/undo/undo_log.h"
 
-kw_undo_save_fn kw_undo_members_save_field_pairs, kw_undo_members_save_fields;
+kw_undo_save_fn kw_undo_members_save_field_pairs, kw_undo_members_save_fields, kw_undo_members_save_removed_fields;
 
 kw_undo_save_fn kw_undo_members_save_moved;
 kw_undo_run_fn kw_undo_members_run_set_change, kw_undo_members_run_set_pop;

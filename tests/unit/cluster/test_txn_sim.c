@@ -432,6 +432,7 @@ static struct kw_key_info server_inspect(struct kw_text key) {
 
 /* clang-format off */
 static bool server_sends_notifications(void) { return true; }
+static bool server_is_valkey(void) { return false; }
 static bool server_evict(struct kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("EVICT"), key)) == 0; }
 static long long server_get_expiry(struct kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PEXPIRETIME"), key)); }
 static struct kw_text server_update_name(struct kw_arena *arena, struct kw_text key) {
@@ -499,6 +500,7 @@ static void connect_server(unsigned shard) {
                                      .may_have_field_ttls = server_may_have_field_ttls,
                                      .inspect = server_inspect,
                                      .sends_notifications = server_sends_notifications,
+                                     .is_valkey = server_is_valkey,
                                      .is_awaited = server_is_awaited,
                                      .unblock = server_unblock,
                                      .check_memory = server_check_memory,
