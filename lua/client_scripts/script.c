@@ -236,12 +236,17 @@ unsigned kw_script_client_flags(struct kw_script *script) {
     return script->has_client_flags ? script->client_flags : kw_script_get_facts(script)->flags;
 }
 
+const struct kw_script_refusal *kw_script_client_refusal(struct kw_script *script) {
+    return script->has_client_flags ? &script->client_refusal : &kw_script_get_facts(script)->refusal;
+}
+
 static struct kw_script *add_variant(struct kw_script_cache *cache, struct kw_script *script, struct kw_arg recipe,
                                      struct kw_arg text) {
     struct kw_script *result = kw_script_of_text(cache, text);
     if (result != script && !script->is_function) memcpy(result->origin, script->name, KW_SHA1_HEX);
     if (result != script && script->text.data) {
         result->client_flags = kw_script_client_flags(script);
+        result->client_refusal = *kw_script_client_refusal(script);
         result->has_client_flags = true;
     }
     if (kw_table_find(&script->variants, recipe.data, recipe.len)) return result;

@@ -43,8 +43,9 @@ struct kw_script {
     struct kw_script_facts facts;
     unsigned command_count; /* when the text was parsed; 0 if it has not been */
     struct kw_table variants;
-    char origin[KW_SHA1_HEX + 1]; /* empty unless it is a variant */
-    unsigned client_flags;        /* with `has_client_flags`: see kw_script_client_flags() */
+    char origin[KW_SHA1_HEX + 1];            /* empty unless it is a variant */
+    unsigned client_flags;                   /* with `has_client_flags`: see kw_script_client_flags() */
+    struct kw_script_refusal client_refusal; /* likewise */
     bool has_client_flags;
     struct kw_txn_script runtime; /* its text is empty until it is first needed */
     uint64_t runtime_version;
@@ -119,6 +120,8 @@ void kw_script_restore_error(const struct kw_script_cache *cache, struct kw_arg 
  * parser which keys and commands that uses, but adds none. Never base a permission on these flags.
  */
 unsigned kw_script_client_flags(struct kw_script *script);
+/* Likewise for its calls that may be refused after a write. The result is valid as long as its facts are. */
+const struct kw_script_refusal *kw_script_client_refusal(struct kw_script *script);
 
 /* Appends the text of kw_script_runtime(), however often the script has run. It must not have KW_SCRIPT_UNPARSED. */
 void kw_script_append_runtime(struct kw_script *script, struct kw_str *out);

@@ -95,6 +95,7 @@ struct parser {
     bool deleted, jumps; /* so far in this pass: a call that may delete a key; a loop or a function */
     size_t steps;
     unsigned flags, depth, level;
+    unsigned loops;    /* that enclose the current token */
     unsigned captures; /* counts the uses of upvalues that may lead to a key */
     struct kw_lua_scan scan;
     struct kw_lua_token token;
@@ -399,6 +400,19 @@ static bool may_be_refused(struct parser *p, const struct kw_command *cmd, unsig
     return kw_starts_with(cmd->name, strlen(cmd->name), "slowlog");
 }
 
+/* A call that is certainly the script's first has no write before it. A library's callbacks are one level deep. */
+static void note_late_refusal(struct parser *p, const struct kw_script_call *call, const struct kw_command *cmd,
+                              unsigned first) {
+    struct kw_script_refusal *refusal = &p->facts->refusal;
+    if (call == p->facts->calls && p->loops == 0 && p->level <= p->is_library) return;
+    if (strcmp(cmd->name, "select") == 0)
+        kw_script_refusal_add_select(refusal, (struct kw_lua_scan){.at = p->text + call->offset, .end = p->scan.end});
+    else if (strcmp(cmd->name, "flushall") == 0)
+        refusal->flushes_all = true;
+    else
+        refusal->is_unconditional |= may_be_refused(p, cmd, first);
+}
+
 /* Completes the call from the arguments on the stack. A name that is always nil makes it fail. */
 static void call_command(struct parser *p, struct kw_script_call *call, unsigned first) {
     struct value name = nth_value(p, first, 0), second = nth_value(p, first, 1);
@@ -414,10 +428,8 @@ static void call_command(struct parser *p, struct kw_script_call *call, unsigned
         if (name.kind == STRING) call->cmd = kw_command_resolve(words, second.kind == STRING ? 2 : 1);
         const struct kw_command *cmd = call->cmd ? call->cmd : literal->cmd;
         if (cmd->traits & KW_TRAIT_STATE && cmd->serving->how == KW_SERVE_REJECTED) p->facts->stateful = cmd;
-        if (may_be_refused(p, cmd, first)) {
-            p->flags |= KW_SCRIPT_MAY_BE_REFUSED | KW_SCRIPT_UNDECLARED_KEYS;
-            if (call != p->facts->calls) p->flags |= KW_SCRIPT_MAY_BE_REFUSED_LATE;
-        }
+        if (may_be_refused(p, cmd, first)) p->flags |= KW_SCRIPT_MAY_BE_REFUSED | KW_SCRIPT_UNDECLARED_KEYS;
+        note_late_refusal(p, call, cmd, first);
         if (cmd->traits & KW_TRAIT_UNROUTED) p->flags |= KW_SCRIPT_CALLS_UNROUTED;
         p->flags |= check_arguments(p, literal->cmd, first) | (follows_delete ? KW_SCRIPT_USE_AFTER_DELETE : 0);
         p->deleted |= deletes(literal->cmd);
@@ -716,7 +728,9 @@ static void parse_if(struct parser *p) {
 /* Parses `do`, `while` and `for`. */
 static void parse_do(struct parser *p) {
     unsigned scope = p->name_count;
-    p->jumps |= !IS_AT(p, "do");
+    bool is_loop = !IS_AT(p, "do");
+    p->jumps |= is_loop;
+    p->loops += is_loop;
     if (take(p, "for"))
         parse_declaration(p, true);
     else if (take(p, "while"))
@@ -724,6 +738,7 @@ static void parse_do(struct parser *p) {
     expect(p, "do");
     parse_block(p);
     expect(p, "end");
+    p->loops -= is_loop;
     p->name_count = scope;
 }
 
@@ -746,9 +761,11 @@ static void parse_statement(struct parser *p) {
         parse_do(p);
     } else if (take(p, "repeat")) {
         p->jumps = true;
+        p->loops++;
         parse_block(p);
         expect(p, "until");
         (void)parse_expression(p, false);
+        p->loops--;
         p->name_count = scope;
     } else if (IS_AT(p, "function")) {
         parse_function_statement(p);

@@ -10,6 +10,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/catalog/queue_use.h"
+#include "lua/client_scripts/script_refusal.h"
 
 struct kw_command;
 
@@ -51,8 +52,7 @@ enum kw_script_flag {
     KW_SCRIPT_NAMES_EVENTS_CHANNEL = 1 << 27, /* likewise for KW_EVENTS_CHANNEL */
     /* It calls a command that Keyway may refuse, such as SELECT. Such a script also counts as using undeclared keys. */
     KW_SCRIPT_MAY_BE_REFUSED = 1 << 28,
-    KW_SCRIPT_MAY_BE_REFUSED_LATE = 1 << 29, /* that is not only its first call, so it can follow a write */
-    KW_SCRIPT_MEASURES = 1 << 30,            /* the text has the name os, collectgarbage or gcinfo */
+    KW_SCRIPT_MEASURES = 1 << 29, /* the text has the name os, collectgarbage or gcinfo */
 
     KW_SCRIPT_EXTENDED_KEY = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_USE_AFTER_DELETE | KW_SCRIPT_READS_KEYS,
     KW_SCRIPT_ANY_KEY = KW_SCRIPT_EXTENDED_KEY | KW_SCRIPT_UNRELATED_KEYS,
@@ -96,6 +96,7 @@ struct kw_script_facts {
     uint8_t queue_effects[KW_SCRIPT_POSITIONS_MAX]; /* see kw_script_facts_queue_use() */
     /* A command that it calls and that Keyway rejects for keeping state on the connection, or NULL. */
     const struct kw_command *stateful;
+    struct kw_script_refusal refusal;
     struct kw_script_literal *literals;
     struct kw_script_call *calls;
     struct kw_script_insertion *protections; /* see kw_script_facts_append_protected() */

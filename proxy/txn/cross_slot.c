@@ -203,6 +203,28 @@ static void note_queue_uses(struct kw_txn_program *program, const struct kw_scri
         kw_txn_program_note_queue_use(program, args[1 + i], kw_script_facts_queue_use(facts, i));
 }
 
+/*
+ * The client may have selected another database since it sent the call, so this goes by the stored names. A call
+ * without keys has its database's prefix in one of its last two arguments (lua/rewrite/keyspace_preamble.h).
+ */
+static unsigned database_of_call(const struct kw_arg *args, size_t count, size_t key_count) {
+    if (key_count > 0) return kw_namespace_database_of(args[1].data, args[1].len);
+    for (size_t at = count - 1; at > 0 && at + 2 >= count; at--) {
+        const struct kw_namespace *ns = kw_namespace_of_stored(args[at].data, args[at].len);
+        if (ns && ns->spread && args[at].len == ns->tag_len) return ns->database;
+    }
+    return 0;
+}
+
+/* `args` starts with a valid numkeys. */
+static bool may_be_refused_late(struct kw_script *script, const struct kw_arg *args, size_t count) {
+    long long number = 0;
+    (void)kw_arg_int(&args[0], &number);
+    size_t key_count = (size_t)number;
+    return kw_script_refusal_applies(kw_script_client_refusal(script), database_of_call(args, count, key_count),
+                                     args + 1 + key_count, count - 1 - key_count);
+}
+
 static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct kw_script *script, bool read_only,
                        const struct kw_arg *args, size_t count) {
     struct kw_txn_program *program = &job->program;
@@ -227,11 +249,11 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
         append_prefetch_prefix(kw_session_of(job->client->pipeline), kw_txn_program_first_key(program),
                                &program->prefetch_prefix);
     if (!is_open) return;
-    if (client_flags & KW_SCRIPT_MAY_BE_REFUSED_LATE && !read_only) {
+    if (!read_only && may_be_refused_late(script, args, count)) {
         job->token_refusal =
-            "ERR The script needs several shards, and has a call of SELECT, MOVE or another command that "
-            "Keyway may refuse after the script has written. Nothing was changed. Remove that call, "
-            "or give the keys a common hash tag.";
+            "ERR The script contains a call that Keyway does not support, such as MOVE or a SELECT of another "
+            "database, and this run could not be undone at that call. Nothing was changed. Remove the call, even if "
+            "it never runs.";
     }
     const struct kw_script_reach *reach = kw_script_profile_reach(&script->profile, kw_txn_program_first_key(program));
     job->takes_token |= kw_script_profile_needs_token(reach);

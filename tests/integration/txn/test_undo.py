@@ -4,6 +4,7 @@ import os
 import pathlib
 import re
 import threading
+import time
 
 import pytest
 
@@ -26,6 +27,8 @@ end
 IS_REJECTED = RUN_CALLS + "redis.call('SELECT', 1)"
 ENDS_AT_KEY = RUN_CALLS + "redis.call('INCR', ARGV[1]) return replies"
 UNDONE = "ERR The script uses another database, which is not supported through Keyway. It has changed nothing."
+REFUSED = "ERR The script contains a call that Keyway does not support"
+NEEDS_TOKEN = "for i = 1, 20 do redis.call('INCR', 'key' .. i) end "
 TRANSFER = "redis.call('DECRBY', KEYS[1], 1) return redis.call('INCRBY', ARGV[1], 1)"
 
 
@@ -114,7 +117,7 @@ class Undo(ComparisonTest):
         self.assertUndone(self.c(*script_call(IS_REJECTED, parse(calls))))
         self.assertTrue(read_state(self.c, False) == before)
 
-        self.assertError(self.c(*script_call(IS_REJECTED, parse("incr {a}n | del {a}h0"))), "ERR The script needs several shards")
+        self.assertError(self.c(*script_call(IS_REJECTED, parse("incr {a}n | del {a}h0"))), REFUSED)
         self.assertEqual(self.c("EXISTS", "{a}n", "{a}h0"), 1)
         self.assertEqual(self.c(*script_call(ENDS_AT_KEY, parse("incr {a}n | del {a}h0"), "b")), [1, 1])
         self.assertEqual(self.c("MGET", "{a}n", "{a}h0", "b"), [b"1", None, b"1"])
@@ -139,12 +142,45 @@ class Undo(ComparisonTest):
     def test_a_script_that_could_be_refused_after_a_hop_is_rejected_first(self):
         self.c.ok("SETRANGE", "b", 100000, "x")  # too large for a copy
         late = "redis.call('INCR', KEYS[1]) redis.call('APPEND', ARGV[1], 'x') redis.call(%s, ARGV[2])"
-        self.assertError(self.c("EVAL", late % "'SELECT'", 1, "a", "b", 1), "ERR The script needs several shards")
+        self.assertError(self.c("EVAL", late % "'SELECT'", 1, "a", "b", 1), REFUSED)
         self.assertEqual(self.c.pipeline([("GET", "a"), ("STRLEN", "b")]), [None, 100001])
 
         first = "redis.call('SELECT', ARGV[2]) redis.call('INCR', KEYS[1]) return redis.call('APPEND', ARGV[1], 'x')"
         self.assertEqual(self.c("EVAL", first, 1, "a", "b", 0), 100002)
         self.assertIn("Its earlier writes remain.", str(self.c("EVAL", late % "'SEL' .. 'ECT'", 1, "a", "b", 1)))
+
+    def test_the_tokens_holder_may_select_its_own_database(self):
+        for database in (0, 1, 2):
+            for argument in (database, "'%d'" % database, "ARGV[2]", "tonumber(ARGV[2])"):
+                script = NEEDS_TOKEN + "redis.call('SELECT', %s) return redis.call('INCR', 'key1')" % argument
+                calls = [("EVAL", script, *keys, "unused", database) for keys in ((0,), (1, "a"))]
+                self.assertSameReplies(("SELECT", database), *calls, "WATCH a", *multi(calls[1]), "GET key20")
+
+    def test_the_token_is_refused_wherever_an_unsupported_call_could_follow_a_write(self):
+        scripts = [NEEDS_TOKEN + "redis.call('SELECT', %s)" % argument for argument in (7, "ARGV[1]", "0 + 7", "ARGV[2] + 7")]
+        scripts += [
+            "local function use(n) redis.call('SELECT', n) end " + NEEDS_TOKEN + "use(7)",
+            "for _, n in ipairs({ARGV[2], 7}) do redis.call('SELECT', n) " + NEEDS_TOKEN + "end",
+            "local n = ARGV[2] repeat redis.call('SELECT', n) " + NEEDS_TOKEN + "n = n + 7 until n > 15",
+        ]
+        for database in (0, 2):
+            self.c.ok("SELECT", database)
+            for script in scripts + [NEEDS_TOKEN + "redis.call('FLUSHALL')"] * (database > 0):
+                for keys in ((0,), (1, "a")):
+                    self.assertRegex(str(self.c("EVAL", script, *keys, 7, database)), "Nothing was changed|It has changed nothing", script)
+                    self.assertEqual(self.c("DBSIZE"), 0)
+
+    def test_a_script_that_is_stopped_keeps_its_deferred_writes_too(self):
+        pushes = "for i = 1, 10 do redis.call('RPUSH', 'b', i) redis.call('RPUSH', 'c', i) end "
+        for count, call in enumerate(("'SEL' .. 'ECT', 7", "'GET', 'keyway:' .. '{a}x'"), 1):
+            reply = self.c("EVAL", NEEDS_TOKEN + pushes + "redis.call(%s)" % call, 1, "a")
+            self.assertIn("Its earlier writes remain.", str(reply))
+            self.assertEqual(self.c.pipeline([("LLEN", "b"), ("LLEN", "c")]), [10 * count] * 2)
+
+    def test_a_small_hash_keeps_the_order_of_its_fields(self):
+        for write in ("'HDEL', '{a}hash', field", "'HSET', '{a}hash', field, string.rep('x', 99)"):
+            script = "for _, field in ipairs(redis.call('HKEYS', '{a}hash')) do redis.call(%s) redis.call('RPUSH', 'b', field) end" % write
+            self.assertSameReplies(("HSET", "{a}hash", *range(40)), ("EVAL", script, 1, "a"), "LRANGE b 0 -1")
 
     @pytest.mark.core
     def test_a_scripts_own_error_keeps_its_writes(self):
@@ -186,6 +222,32 @@ class Undo(ComparisonTest):
             self.assertEqual(logs[0].take(), logs[1].take())
         self.c.ok(*script_call(ENDS_AT_KEY, parse("publish channel end")))
         self.assertEqual([subscriber.read()[2] for _ in range(5)], [b"run"] * 4 + [b"end"])
+
+    def test_only_the_real_expirations_of_an_undone_run_are_reported(self):
+        """The servers can also report an expiration if a command sets a time that has passed."""
+        self.configure(self.proxy, "notify-keyspace-events", "EA")
+        self.configure(self.reference, "notify-keyspace-events", "EA")
+        logs = [EventLog(self, server) for server in (self.proxy, self.reference)]
+        calls = parse("expire {a}1 0 | set {a}2 x pxat 1 | getex {a}3 exat 1 | set {a}4 x | pexpireat {a}4 1 | hexpire {a}h 0 fields 1 f")
+        for server, log in zip((self.c, self.reference), logs, strict=True):
+            for setup in parse("mset {a}1 x {a}2 x {a}3 x | hset {a}h f x"):
+                server(*setup)
+            log.take()
+        self.assertUndone(self.c(*script_call(IS_REJECTED, calls)))
+        self.assertEqual(logs[0].take(), {})
+        for server in (self.c, self.reference):
+            server(*script_call(ENDS_AT_KEY, calls, "b"))
+            self.assertEqual(server("EXISTS", "{a}2"), 0)
+        self.assertEqual(logs[0].take(), logs[1].take())
+
+        node = self.node_of(b"a")
+        node("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        self.addCleanup(node, "DEBUG", "SET-ACTIVE-EXPIRE", 1)
+        self.c.ok("SET", "{a}old", "x", "PX", 1)
+        expired_ms = time.time() * 1000 + 2
+        harness.wait_until(lambda: time.time() * 1000 > expired_ms, what="the expiry time")
+        self.assertUndone(self.c(*script_call(IS_REJECTED, parse("incr {a}n | expire {a}old 0"))))
+        self.assertEqual(logs[0].take(), {b"{a}old": ["set", "expire", "expired"]})
 
     @pytest.mark.core
     def test_opposite_transfers_lose_nothing(self):
