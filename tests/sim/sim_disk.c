@@ -346,8 +346,7 @@ void sim_disk_crash(struct sim_server *server) {
     struct sim *sim = server->sim;
     struct sim_disk *disk = &server->disk;
     if (disk->local_snapshot && sim_chance(sim, 500)) make_durable(server, disk->local_snapshot);
-    unsigned kept = 0;
-    for (struct sim_write *write = disk->head; write && sim_chance(sim, 600); write = write->next, kept++) {
+    for (struct sim_write *write = disk->head; write && sim_chance(sim, 600); write = write->next) {
         if (write->kind != WRITE_SNAPSHOT || sim_chance(sim, 500)) make_durable(server, write);
     }
     disk->head = disk->tail = disk->local_snapshot = NULL;

@@ -146,7 +146,7 @@ class OneWorker(BatchTest):
 
     def test_stream_ids_are_resolved_with_the_earlier_commands(self):
         """On one server, no response can come between the request and the XREAD of one pipeline."""
-        responder = self.block("XREAD", "BLOCK", 0, "STREAMS", "a", "$")
+        responder = self.block("XREAD", "BLOCK", 0, "STREAMS", "a", 0)
         self.c.send(encode("XADD", "a", "*", "request", 1) + encode("XREAD", "BLOCK", 0, "STREAMS", "b", "c", "$", "$"))
         responder.read()
         responder.ok("XADD", "c", "1-1", "response", 1)

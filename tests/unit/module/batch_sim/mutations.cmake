@@ -36,7 +36,7 @@ kw_batch_mutation(successor_serves_at_once ${protocol}/part_store.c "is_rebuildi
 kw_batch_mutation(tombstone_ignores_skew ${protocol}/part_store.c "name.id) >= KW_BATCH_TOMBSTONE_MS" "name.id) != UINT64_MAX")
 kw_batch_mutation(stage_runs_again ${protocol}/part_execution.c "if (part->state.progress > 0) save_progress(node, part);"
                   "if (!part->is_stored) kw_part_store_save(node, part);")
-kw_batch_mutation(write_is_clean ${protocol}/part_execution.c "node->server->touch(lock->scope);" "")
+kw_batch_mutation(write_is_clean ${protocol}/part_execution.c "node->server->touch(" "(void)(")
 kw_batch_mutation(started_prepare_is_refused ${protocol}/part_reply.c "status : KW_BATCH_QUEUED" "status : KW_BATCH_UNAVAILABLE")
 kw_batch_mutation(read_passes_writer ${protocol}/part_queue.c "writes || has_writer" "writes || (has_writer && !oldest->is_granted)")
 kw_batch_mutation(write_keeps_age module/batch/node/key_ages.c "if (is_key) age" "if (false) age")
