@@ -71,6 +71,9 @@ struct kw_scripting_function_list {
         int slot;
         uint64_t due_us; /* 0 if no shard seems to lack that function */
     } repair;
+    struct {
+        uint64_t sum, since_us; /* of the stamps of all shards, and when it was first seen */
+    } unchanged;
 };
 
 /* Identifies the CLIENT PAUSE that is in effect by its deadline. Returns 0 if there is none. */
@@ -381,6 +384,14 @@ enum kw_script_readiness kw_scripting_function_list_await(struct kw_call *call, 
 
 void kw_scripting_function_list_note_change(struct kw_session *session) {
     kw_session_cold(session)->functions.has_changed = true;
+}
+
+uint64_t kw_scripting_function_list_age_us(struct kw_worker *worker, uint64_t stamps) {
+    struct kw_scripting_function_list *state = worker->scripts.functions;
+    uint64_t now_us = kw_clock_us();
+    if (!state->unchanged.since_us || state->unchanged.sum != stamps) state->unchanged.since_us = now_us;
+    state->unchanged.sum = stamps;
+    return now_us - state->unchanged.since_us;
 }
 
 bool kw_scripting_function_list_outdates(struct kw_session *session) {

@@ -21,6 +21,9 @@ enum kw_script_readiness kw_scripting_function_list_await(struct kw_call *call, 
 /* Makes the session's later calls wait for the reply to its current command, which changes the libraries. */
 void kw_scripting_function_list_note_change(struct kw_session *session);
 
+/* Takes the sum of all shards' stamps, as just read. Returns for how long no library has been replaced, at least. */
+uint64_t kw_scripting_function_list_age_us(struct kw_worker *worker, uint64_t stamps);
+
 /* Call it at EXEC. Returns true if the calls were queued with a list that may be outdated, and must be replayed. */
 bool kw_scripting_function_list_outdates(struct kw_session *session);
 

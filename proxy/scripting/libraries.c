@@ -9,6 +9,7 @@
  */
 #include "proxy/scripting/libraries.h"
 
+#include <ctype.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -28,6 +29,7 @@
 #include "proxy/scripting/function_list.h"
 #include "proxy/session/gather.h"
 #include "proxy/session/session.h"
+#include "proxy/upstream/key_locks.h"
 
 /* ---- Replies that wait for the lease */
 
@@ -36,6 +38,7 @@ struct delayed_reply {
     struct kw_worker *worker;
     struct kw_request *req; /* asynchronous */
     struct kw_str text;     /* owned */
+    uint64_t wait_us;
 };
 
 static void delayed_reply_free(uv_handle_t *timer) {
@@ -47,37 +50,148 @@ static void delayed_reply_free(uv_handle_t *timer) {
 static void on_lease_expired(uv_timer_t *timer) {
     struct delayed_reply *reply = timer->data;
     kw_async_end(reply->worker, reply->req);
-    reply->req->start_us += KW_FUNCTION_LEASE_US; /* the wait is no reason to log it as slow */
+    reply->req->start_us += reply->wait_us; /* the wait is no reason to log it as slow */
     kw_request_reply_text(reply->worker, reply->req, reply->text.data, reply->text.len);
     kw_reply_queue_complete(reply->worker, reply->req);
     kw_worker_wake(reply->worker);
     uv_close((uv_handle_t *)timer, delayed_reply_free);
 }
 
-/* Sends the request's reply once no proxy can use a list from before now. Returns false, for a merge to return. */
-static bool delay_reply(struct kw_worker *worker, struct kw_request *req) {
-    enum { MARGIN_MS = 3 }; /* for the timer's resolution, and for clocks that run at different rates */
+/*
+ * Sends the request's reply once no proxy can use a list from before the libraries last changed, which was at least
+ * `age_us` ago. Returns what a merge must return.
+ */
+static bool delay_reply(struct kw_worker *worker, struct kw_request *req, uint64_t age_us) {
+    enum { MARGIN_US = 3000 }; /* for the timer's resolution, and for clocks that run at different rates */
+    if (age_us >= KW_FUNCTION_LEASE_US + MARGIN_US) return true;
     struct delayed_reply *reply = kw_malloc(sizeof(*reply));
-    *reply = (struct delayed_reply){.worker = worker, .req = req};
+    *reply = (struct delayed_reply){.worker = worker, .req = req, .wait_us = KW_FUNCTION_LEASE_US + MARGIN_US - age_us};
     kw_outq_append_to(&req->reply, 0, &reply->text);
     kw_outq_clear(&req->reply, worker->pool);
     kw_async_begin(worker, req);
     uv_update_time(&worker->loop);
     uv_timer_init(&worker->loop, &reply->timer);
     reply->timer.data = reply;
-    uv_timer_start(&reply->timer, on_lease_expired, KW_FUNCTION_LEASE_US / 1000 + MARGIN_MS, 0);
+    uv_timer_start(&reply->timer, on_lease_expired, howmany(reply->wait_us, 1000), 0);
     return false;
 }
 
 static bool merge_change(struct kw_worker *worker, struct kw_request *parent) {
     bool is_merged = kw_fan_out_merge_for(parent->plan.cmd, KW_SERVE_SHARDS)(worker, parent);
     KW_ASSERT(is_merged);
-    return parent->reply_type == '-' || delay_reply(worker, parent);
+    return parent->reply_type == '-' || delay_reply(worker, parent, 0);
 }
 
 static void broadcast_change(const struct kw_call *call, const struct kw_str *frame) {
     struct kw_broadcast_options options = {.merge = merge_change};
     kw_fan_out_broadcast(&call->session->pipeline, call->cmd, frame->data, frame->len, &options);
+}
+
+/* ---- FUNCTION LOAD REPLACE */
+
+/*
+ * Many applications load their library on every connection, and should not wait for the lease each time. If all shards
+ * have this very code, nothing is replaced. A reply must still not be immediate:
+ *
+ *   1. Client A replaces version 1 with version 2 on every shard, and its reply waits.
+ *   2. Client B loads version 2 too, and gets its reply.
+ *   3. B calls a function through a proxy that still has a lease on version 1.
+ *
+ * So the reply waits until the shards' stamps have been the same for as long as a lease lasts.
+ */
+struct reload {
+    struct kw_async_steps steps;
+    /* CONFIRMING loads without REPLACE. That keeps the stamp, but fails like any write, as above maxmemory. */
+    enum { COMPARING, REPLACING, CONFIRMING, STAMPING } phase;
+    struct kw_str code, name; /* owned */
+};
+
+static void reload_free(void *context) {
+    struct reload *reload = context;
+    kw_str_deinit(&reload->code);
+    kw_str_deinit(&reload->name);
+    kw_free(reload);
+}
+
+static void send_reload_step(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
+    const struct reload *reload = parent->group->context;
+    bool is_query = reload->phase == STAMPING;
+    struct kw_broadcast_options options = {.tolerant = reload->phase != REPLACING, .admin = is_query, .reads = is_query};
+    struct kw_str frame = {0};
+    KW_ASSERT(reload->phase != COMPARING);
+    if (reload->phase == REPLACING) kw_resp_command(&frame, "FUNCTION LOAD REPLACE %.*s", KW_ARG(reload->code));
+    if (reload->phase == CONFIRMING) kw_resp_command(&frame, "FUNCTION LOAD %.*s", KW_ARG(reload->code));
+    if (reload->phase == STAMPING) kw_resp_command(&frame, "KW.LIBRARIES");
+    kw_fan_out_broadcast_again(parent, frame.data, frame.len, &options);
+    kw_str_deinit(&frame);
+}
+
+static bool lists_library(const redisReply *libraries, const struct reload *reload) {
+    for (size_t i = 0; i < kw_redis_reply_len(libraries); i++) {
+        const redisReply *code = kw_redis_reply_map_get(libraries->element[i], "library_code");
+        if (kw_redis_reply_is(code, REDIS_REPLY_STRING) &&
+            kw_arg_same((struct kw_arg){code->str, code->len}, (struct kw_arg){reload->code.data, reload->code.len}))
+            return true;
+    }
+    return false;
+}
+
+static bool merge_reload_step(struct kw_worker *worker, struct kw_request *parent) {
+    struct reload *reload = parent->group->context;
+    if (reload->phase == REPLACING) return merge_change(worker, parent);
+    bool is_same = true, has_failed = false;
+    uint64_t stamps = 0;
+    for (uint32_t i = 0; i < parent->group->part_count && is_same && !has_failed; i++) {
+        redisReply *reply = kw_gather_parse_reply(&parent->group->parts[i]->reply);
+        if (reload->phase == COMPARING) {
+            is_same = lists_library(reply, reload);
+        } else if (reload->phase == CONFIRMING) {
+            has_failed = kw_redis_reply_is(reply, REDIS_REPLY_ERROR) && !strstr(reply->str, " already exists");
+            if (has_failed) kw_request_reply_error(worker, parent, "%s", reply->str);
+        } else {
+            is_same = kw_redis_reply_is(reply, REDIS_REPLY_INTEGER);
+            if (is_same) stamps += (uint64_t)reply->integer;
+        }
+        if (reply) freeReplyObject(reply);
+    }
+    if (has_failed) return true;
+    if (reload->phase != STAMPING) {
+        reload->phase = !is_same ? REPLACING : reload->phase == COMPARING ? CONFIRMING : STAMPING;
+        return kw_async_steps_continue(worker, parent);
+    }
+    struct kw_str text = {0};
+    kw_str_resp_bulk(&text, reload->name.data, reload->name.len);
+    kw_request_reply_text(worker, parent, text.data, text.len);
+    kw_str_deinit(&text);
+    return delay_reply(worker, parent, is_same ? kw_scripting_function_list_age_us(worker, stamps) : 0);
+}
+
+/* Returns the name in the first line. A name in quotes is returned with them, so that it matches no library. */
+static struct kw_arg library_name(struct kw_arg code) {
+    static const char option[] = " name=";
+    struct kw_arg line = kw_arg_cut(&code, '\n');
+    const char *end = line.data + line.len, *start = memmem(line.data, line.len, option, strlen(option));
+    struct kw_arg name = {start ? start + strlen(option) : end, 0};
+    while (name.data + name.len < end && !isspace((unsigned char)name.data[name.len])) name.len++;
+    return name;
+}
+
+static void start_reload(const struct kw_call *call, struct kw_arg code) {
+    struct reload *reload = kw_malloc(sizeof(*reload));
+    *reload = (struct reload){.steps.next = send_reload_step, .phase = COMPARING};
+    struct kw_arg name = library_name(code);
+    kw_str_set(&reload->code, code.data, code.len);
+    kw_str_set(&reload->name, name.data, name.len);
+    struct kw_broadcast_options options = {.merge = merge_reload_step,
+                                           .plain = true,
+                                           .reads = true,
+                                           .has_steps = true,
+                                           .context = reload,
+                                           .free_context = reload_free};
+    struct kw_str frame = {0};
+    kw_resp_command(&frame, "FUNCTION LIST WITHCODE LIBRARYNAME %.*s", KW_ARG(name));
+    kw_fan_out_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
+    kw_str_deinit(&frame);
 }
 
 /* ---- FUNCTION FLUSH */
@@ -158,7 +272,7 @@ static bool merge_step(struct kw_worker *worker, struct kw_request *parent) {
     if (is_full) flush->phase = DELETING_SINGLY;
     if (flush->phase == DELETING || (flush->phase == DELETING_SINGLY && flush->deleted == flush->names.argc)) {
         kw_request_reply_text(worker, parent, "+OK\r\n", 5);
-        return delay_reply(worker, parent);
+        return delay_reply(worker, parent, 0);
     }
     if (flush->phase != DELETING_SINGLY)
         flush->phase = flush->phase == LISTING && flush->payload.len ? TRYING : DELETING;
@@ -251,8 +365,11 @@ static void load(const struct kw_call *call) {
         return;
     }
     struct kw_library_state state = kw_library_state_find(code);
+    bool replaces = call->argc == 4 && kw_arg_is_option(&call->argv[2], "replace");
     if (kw_library_state_exists(&state))
         reject_state(call, &state);
+    else if (replaces && kw_key_locks_have_module(call->session->worker))
+        start_reload(call, code);
     else
         forward(call);
 }

@@ -68,6 +68,9 @@ class Functions(ComparisonTest):
         steps = []
         for version in range(3):
             steps += [("FUNCTION", "LOAD", "REPLACE", library("return %d" % version)), ("FCALL", "run", 1, "a")]
+        self.load("return 7")
+        for change in (("RESTORE", self.c("FUNCTION", "DUMP"), "REPLACE"), ("DELETE", "app")):
+            steps += [("FUNCTION", *change), *steps[-2:]]
         steps += multi(("FUNCTION", "LOAD", "REPLACE", library("return 9")), ("FCALL", "run", 1, "a"))
         for consistency in ("DEFAULT", "PER-SLOT"):
             self.c.ok("KEYWAY", "CONSISTENCY", consistency)
@@ -100,6 +103,35 @@ class Functions(ComparisonTest):
             self.assertEqual(self.c.pipeline([("FCALL", "run", 1, "a")] * 2), [1, 0])
         finally:
             node("CONFIG", "SET", "maxmemory", 0)
+
+    def test_loading_the_same_code_replaces_nothing(self):
+        load = ("FUNCTION", "LOAD", "REPLACE", library("return 1"))
+        self.assertSameReplies(load, load, ("FCALL", "run", 1, "a"), (*load[:3], ""), (*load[:3], "#!lua name="))
+        node = self.node_of("a")
+        wait_until(lambda: node("KW.LIBRARIES") == node("KW.LIBRARIES"), what="the stamp to settle")
+        stamp = node("KW.LIBRARIES")
+        self.assertEqual(self.c.pipeline([load] * 3), [b"app"] * 3)
+        self.assertEqual(node("KW.LIBRARIES"), stamp)
+
+        node("CONFIG", "SET", "maxmemory", 1)
+        try:
+            self.assertError(self.c(*load), "OOM")
+        finally:
+            node("CONFIG", "SET", "maxmemory", 0)
+        node("FUNCTION", "LOAD", "REPLACE", library("return 2"))  # as an interrupted load leaves it
+        self.load("return 1")
+        self.assertEqual(node("FCALL", "run", 1, "a"), 1)
+
+    def test_loading_the_same_code_waits_for_the_change_that_brought_it(self):
+        other = self.other_client()
+        for version in range(0, 10, 2):
+            self.load("return %d" % version)
+            self.load("return %d" % version)
+            self.assertEqual(other("FCALL", "run", 1, "a"), version)
+            for node in self.cluster.nodes:
+                node("FUNCTION", "LOAD", "REPLACE", library("return %d" % (version + 1)))  # another client's load, whose reply waits
+            self.load("return %d" % (version + 1))
+            self.assertEqual(other("FCALL", "run", 1, "a"), version + 1)
 
     def test_unchanged_libraries_are_not_listed_again(self):
         self.load("return 1")
