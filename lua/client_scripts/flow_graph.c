@@ -23,6 +23,13 @@ struct position {
 /* What `return` may do in the current body. */
 enum returns { RETURNS_ANY, RETURNS_NEVER, RETURNS_NOTHING, RETURNS_NAME };
 
+/* A lasting variable, or a field in one. Its tokens have the hash. */
+struct guard {
+    unsigned variable, field;
+    bool is_field;
+    uint64_t hash;
+};
+
 /* What the parser knows about the body that it is in. */
 struct context {
     unsigned body, previous;
@@ -30,6 +37,7 @@ struct context {
     unsigned blocks, settled; /* the open blocks, and `previous` before the outermost */
     bool has_returned;
     enum returns returns;
+    struct guard guard; /* of a lazy initialization */
 };
 
 struct parser {
@@ -160,6 +168,11 @@ static struct kw_arg take_text(struct parser *p) {
 static struct kw_arg take_name(struct parser *p) {
     if (p->at.token.kind != KW_LUA_NAME) stop(p);
     return take_text(p);
+}
+
+/* Returns no text if the token is no string. */
+static struct kw_arg take_string(struct parser *p) {
+    return p->at.token.kind == KW_LUA_STRING ? take_text(p) : kw_arg_of("");
 }
 
 static bool is_before(const struct parser *p, enum kw_lua_kind kind, const char *symbol) {
@@ -454,12 +467,6 @@ static void close_block(struct parser *p, struct block block) {
     p->in.previous = block.previous;
 }
 
-static void parse_scope(struct parser *p) {
-    struct block block = open_block(p);
-    parse_block(p);
-    close_block(p, block);
-}
-
 /* Parses the names of a `local` or `for` statement and their values. The names are not in scope for those. */
 static void parse_declaration(struct parser *p, bool is_loop) {
     struct kw_str names = {0}, values = {0};
@@ -512,13 +519,28 @@ static void parse_function_statement(struct parser *p) {
     write_target(p, target, parse_function(p, is_method));
 }
 
+static bool skip_same_guard(struct parser *p, struct guard guard);
+
+/* Looks ahead for what later calls return too: the guard, or a variable of the initialization, as in `t = new`. */
+static bool is_at_lazy_result(struct parser *p) {
+    const struct position start = p->at;
+    unsigned variable = p->at.token.kind == KW_LUA_NAME ? find_variable(p, take_name(p)) : 0;
+    bool is_result = kw_flow_graph_variable(p->graph, variable)->body == p->in.body;
+    if (!is_result) {
+        p->at = start;
+        is_result = skip_same_guard(p, p->in.guard);
+    }
+    is_result &= IS_AT(p, "end", ";");
+    p->at = start;
+    return is_result;
+}
+
 static void parse_return(struct parser *p) {
     struct kw_str values = {0};
-    bool is_name = is_before(p, KW_LUA_NAME, "end"), is_empty = is_at_end_of_block(p) || IS_AT(p, ";");
+    bool is_empty = is_at_end_of_block(p) || IS_AT(p, ";");
     enum returns returns = p->in.returns;
-    p->is_open |= returns != RETURNS_ANY && returns != (is_empty  ? RETURNS_NOTHING
-                                                        : is_name ? RETURNS_NAME
-                                                                  : RETURNS_ANY);
+    p->is_open |= returns == RETURNS_NEVER || (returns == RETURNS_NOTHING && !is_empty) ||
+                  (returns == RETURNS_NAME && !is_at_lazy_result(p));
     if (!is_empty) parse_list(p, &values);
     struct kw_flow_body *function = kw_flow_graph_body(p->graph, p->in.function);
     for (unsigned i = 0; i < KW_FLOW_COUNT(values, struct kw_flow_value) + KW_FLOW_RESULTS; i++)
@@ -529,25 +551,81 @@ static void parse_return(struct parser *p) {
     kw_str_deinit(&values);
 }
 
+/* Looks ahead for `type(x) == 'table' then`, with this comparison. Returns x if it is a call's variable, or 0. */
+static unsigned find_type_test(struct parser *p, const char *comparison) {
+    if (!IS_AT(p, "type")) return 0;
+    const struct position start = p->at;
+    advance(p);
+    unsigned variable = take(p, "(") && p->at.token.kind == KW_LUA_NAME ? find_variable(p, take_name(p)) : 0;
+    bool matches = take(p, ")") && take(p, comparison) && kw_arg_equals(take_string(p), "table") && take(p, "then");
+    p->at = start;
+    return matches && !is_lasting(p, variable) ? variable : 0;
+}
+
+/*
+ * Parses a branch in which the variable `scalar`, if any, is no table. A deep copy of a constant shares only such
+ * values with it. Returns the last event that has certainly run at the branch's end.
+ */
+static unsigned parse_branch(struct parser *p, unsigned scalar) {
+    struct block block = open_block(p);
+    if (scalar) {
+        const struct kw_flow_variable original = *kw_flow_graph_variable(p->graph, scalar);
+        unsigned shadow = declare(p, original.name, 0), node = kw_flow_graph_variable(p->graph, shadow)->node;
+        EMIT(p, FILTER, .to = node, .from = original.node);
+        copy(p, original.node, node); /* the branch can assign it */
+    }
+    parse_block(p);
+    unsigned last = p->in.previous;
+    close_block(p, block);
+    return last;
+}
+
+/* Returns true if the variable is assigned by an event after `start`, up to `last`. */
+static bool is_written(struct parser *p, unsigned variable, unsigned start, unsigned last) {
+    for (; last > start && !kw_flow_graph_is_exhausted(p->graph); p->graph->steps++) {
+        const struct kw_flow_event *event = kw_flow_graph_event(p->graph, last);
+        if (event->operation == KW_FLOW_WRITE && event->to == variable) return true;
+        last = event->previous;
+    }
+    return false;
+}
+
+/* Repeats the assignments that all branches have in common, so that the events after them can rely on those. */
+static void join_branches(struct parser *p, const struct kw_flow_set *ends) {
+    unsigned start = p->in.previous;
+    for (unsigned last = ends->items[0]; last > start; last = kw_flow_graph_event(p->graph, last)->previous) {
+        const struct kw_flow_event event = *kw_flow_graph_event(p->graph, last);
+        bool is_common = event.operation == KW_FLOW_WRITE;
+        for (unsigned i = 1; i < ends->count && is_common; i++)
+            is_common = is_written(p, event.to, start, ends->items[i]);
+        if (is_common) p->in.previous = EMIT(p, WRITE, .to = event.to);
+    }
+}
+
 static void parse_if(struct parser *p) {
+    unsigned scalar_if_true = find_type_test(p, "~="), scalar_if_false = find_type_test(p, "==");
+    struct kw_flow_set ends = {0};
     (void)parse_expression(p);
     expect(p, "then");
     struct block branches = open_block(p);
-    parse_scope(p);
+    kw_flow_graph_set_append(&ends, parse_branch(p, scalar_if_true));
     while (take(p, "elseif")) {
         (void)parse_expression(p);
         expect(p, "then");
-        parse_scope(p);
+        kw_flow_graph_set_append(&ends, parse_branch(p, scalar_if_false));
     }
-    if (take(p, "else")) parse_scope(p);
+    bool is_complete = take(p, "else");
+    if (is_complete) kw_flow_graph_set_append(&ends, parse_branch(p, scalar_if_false));
     expect(p, "end");
     close_block(p, branches);
+    if (is_complete) join_branches(p, &ends);
+    kw_free(ends.items);
 }
 
 /* Parses `do`, `while`, `for` and `repeat`. */
 static void parse_loop(struct parser *p) {
     struct block block = open_block(p);
-    bool repeats = take(p, "repeat");
+    bool runs_once = IS_AT(p, "do"), repeats = take(p, "repeat");
     if (!repeats && take(p, "for"))
         parse_declaration(p, true);
     else if (!repeats && take(p, "while"))
@@ -556,6 +634,7 @@ static void parse_loop(struct parser *p) {
     parse_block(p);
     expect(p, repeats ? "until" : "end");
     if (repeats) (void)parse_expression(p);
+    if (runs_once) block.previous = p->in.previous;
     close_block(p, block);
 }
 
@@ -582,13 +661,6 @@ static void parse_statement(struct parser *p) {
 
 /* ---- Lazy initializations */
 
-/* A lasting variable, or a field in one. Its tokens have the hash. */
-struct guard {
-    unsigned variable, field;
-    bool is_field;
-    uint64_t hash;
-};
-
 /* Skips such a name, as in `config.limits[1]`. The result has no variable if there is none. */
 static struct guard skip_guard(struct parser *p) {
     if (p->at.token.kind != KW_LUA_NAME) return (struct guard){0};
@@ -614,17 +686,44 @@ static bool skip_same_guard(struct parser *p, struct guard guard) {
     return other.variable == guard.variable && other.hash == guard.hash;
 }
 
-/* Matches `not x`, `x == nil` and `x == false`, also with `next(x)`, and `#x == 0`. */
-static struct guard skip_unset_test(struct parser *p) {
-    bool is_negated = take(p, "not"), is_measured = !is_negated && take(p, "#");
-    bool is_next = !is_measured && take(p, "next") && take(p, "(");
+/* Matches `x`, `next(x)`, their comparison with nil or false, `#x` with 0, and `type(x)` with 'nil' or 'table'. */
+static struct guard skip_comparison(struct parser *p, bool follows_not, bool *means_unset) {
+    *means_unset = !follows_not && is_before(p, KW_LUA_NAME, "==") && take(p, "nil") && take(p, "==");
+    if (*means_unset) return skip_guard(p);
+    bool is_measured = take(p, "#"), is_call = !is_measured && is_before(p, KW_LUA_NAME, "(");
+    bool is_next = is_call && take(p, "next") && take(p, "("), is_type = is_call && take(p, "type") && take(p, "(");
     struct guard guard = skip_guard(p);
-    if (is_next && !take(p, ")")) return (struct guard){0};
-    if (is_next || is_measured) guard = (struct guard){.variable = guard.variable, .is_field = true};
-    if (is_negated) return guard;
-    if (!take(p, "==")) return (struct guard){0};
-    bool is_unset = is_measured ? kw_arg_equals(take_text(p), "0") : take(p, "nil") || take(p, "false");
-    return is_unset ? guard : (struct guard){0};
+    if (is_call && !take(p, ")")) return (struct guard){0};
+    if (is_next || is_measured) guard = (struct guard){.variable = guard.variable, .is_field = true, .hash = guard.hash};
+    if (follows_not) return is_measured || is_type ? (struct guard){0} : guard; /* `not x == nil` compares `not x` */
+    *means_unset = take(p, "==");
+    bool compares = *means_unset || take(p, "~=") || (is_measured && take(p, ">")), is_known;
+    if (is_type) {
+        struct kw_arg type = take_string(p);
+        *means_unset ^= kw_arg_equals(type, "table");
+        is_known = compares && (kw_arg_equals(type, "table") || kw_arg_equals(type, "nil"));
+    } else if (is_measured) {
+        is_known = compares && kw_arg_equals(take_text(p), "0");
+    } else {
+        is_known = !compares || take(p, "nil") || take(p, "false");
+    }
+    return is_known ? guard : (struct guard){0};
+}
+
+/* Matches the same with any `not` and parentheses. Sets `*means_unset` if the test is true while x is unset. */
+static struct guard skip_test(struct parser *p, bool *means_unset) {
+    unsigned parentheses = 0;
+    bool is_negated = false, follows_not = false;
+    for (; IS_AT(p, "(", "not"); advance(p)) {
+        follows_not = IS_AT(p, "not");
+        is_negated ^= follows_not;
+        parentheses += !follows_not;
+    }
+    struct guard guard = skip_comparison(p, follows_not, means_unset);
+    *means_unset ^= is_negated;
+    for (; parentheses > 0; parentheses--)
+        if (!take(p, ")")) return (struct guard){0};
+    return guard;
 }
 
 /* Matches the rest of `x = x or ...`, or of `x = cjson.encode`, which only waits for the globals to be available. */
@@ -648,16 +747,15 @@ static struct guard find_guard(struct parser *p, enum returns *returns) {
         struct guard guard = skip_guard(p);
         return guard.variable && is_lazy_assignment(p, guard) ? guard : (struct guard){0};
     }
-    const struct position condition = p->at;
-    struct guard guard = skip_unset_test(p);
-    if (guard.variable && take(p, "then")) return guard;
-    p->at = condition;
-    guard = skip_guard(p);
-    if (!guard.variable || p->in.blocks || (take(p, "~=") && !take(p, "nil"))) return (struct guard){0};
-    if (!take(p, "then") || !take(p, "return")) return (struct guard){0};
-    *returns = IS_AT(p, "end") ? RETURNS_NOTHING : RETURNS_NAME;
+    bool means_unset;
+    struct guard guard = skip_test(p, &means_unset);
+    if (!guard.variable || !take(p, "then")) return (struct guard){0};
+    if (means_unset) return guard;
+    if (p->in.blocks || !take(p, "return")) return (struct guard){0};
+    *returns = IS_AT(p, "end", "else", ";") ? RETURNS_NOTHING : RETURNS_NAME;
     if (*returns == RETURNS_NAME && !skip_same_guard(p, guard)) return (struct guard){0};
-    return take(p, "end") ? guard : (struct guard){0};
+    (void)take(p, ";");
+    return IS_AT(p, "end", "else") ? guard : (struct guard){0};
 }
 
 static void parse_lazy_code(struct parser *p, enum returns returns) {
@@ -671,10 +769,13 @@ static void parse_lazy_code(struct parser *p, enum returns returns) {
         expect(p, "return");
         if (returns == RETURNS_NAME)
             copy(p, kw_flow_graph_body(p->graph, p->in.function)->results, parse_expression(p).node);
-        expect(p, "end");
+        (void)take(p, ";");
     }
-    parse_scope(p);
-    if (returns == RETURNS_NEVER) p->is_open |= !take(p, "end");
+    bool has_else = returns != RETURNS_NEVER && !take(p, "end") && take(p, "else");
+    (void)parse_branch(p, 0);
+    if (returns == RETURNS_NAME) p->is_open |= !p->in.has_returned;
+    if (returns == RETURNS_NEVER || has_else) p->is_open |= !take(p, "end");
+    if (has_else) p->is_open |= !is_at_end_of_block(p); /* only the first call would get there */
 }
 
 /* Returns false, without any effect, unless the next statement can be a lazy initialization. */
@@ -690,7 +791,7 @@ static bool try_lazy(struct parser *p) {
     const struct kw_flow_graph old = *graph;
     unsigned body = APPEND(graph->bodies, struct kw_flow_body, .is_load = true, .is_lazy = true, .offset = offset,
                            .guard_variable = guard.is_field ? 0 : guard.variable, .guard_field = guard.field);
-    p->in = (struct context){.body = body, .function = before.in.function, .returns = returns};
+    p->in = (struct context){.body = body, .function = before.in.function, .returns = returns, .guard = guard};
     p->lazy_body = body;
     p->is_open = false;
     p->at.hash = 0;

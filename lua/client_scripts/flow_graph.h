@@ -60,6 +60,7 @@ enum kw_flow_operation {
     KW_FLOW_NEW,    /* node `to` gets the object `from` */
     KW_FLOW_GLOBAL, /* node `to` gets the global with the name `field` */
     KW_FLOW_COPY,   /* node `to` gets node `from` */
+    KW_FLOW_FILTER, /* likewise, without its tables */
     KW_FLOW_GET,    /* node `to` gets the `field` of node `from` */
     KW_FLOW_SET,    /* the `field` of node `to` gets node `from` */
     KW_FLOW_CALL,   /* the results from node `to` on get those of calling node `from` */

@@ -2,7 +2,7 @@
  * Applies every event of the reachable bodies until no set grows. The sets and the graph's arrays can move whenever
  * something is added, so loops use indexes.
  *
- * Tables that are the keys of other tables, the metamethods of operators and code from loadstring() are not followed.
+ * Tables that are keys, errors or a __newindex, the metamethods of operators and code from loadstring() are not followed.
  */
 #include "lua/client_scripts/flow_solver.h"
 
@@ -27,6 +27,7 @@ enum built_in {
     REMOVE,
     RAWSET,
     SET_METATABLE,
+    GET_METATABLE,
     GET_ANY,   /* returns any field of its first argument */
     NEXT,      /* does so as its second result */
     NEXT_ITEM, /* likewise, but only from the array */
@@ -35,6 +36,7 @@ enum built_in {
     UNPACK,
     PASS, /* returns its arguments */
     PROTECT,
+    HANDLE,    /* does so too, with an error handler as its second argument */
     CALL_BACK, /* calls any function among its arguments */
     DECODE,
     ITERATE, /* returns a function that has a state */
@@ -49,7 +51,7 @@ static const struct { enum built_in table, value; const char *name; } rows[] = {
     {GLOBALS, CODEC, "cjson"}, {GLOBALS, CODEC, "cmsgpack"}, {GLOBALS, RAWSET, "rawset"}, {GLOBALS, GET_ANY, "rawget"},
     {GLOBALS, SET_METATABLE, "setmetatable"}, {GLOBALS, NEXT, "next"}, {GLOBALS, PAIRS, "pairs"},
     {GLOBALS, IPAIRS, "ipairs"}, {GLOBALS, UNPACK, "unpack"}, {GLOBALS, PASS, "assert"}, {GLOBALS, PASS, "select"},
-    {GLOBALS, PROTECT, "pcall"}, {GLOBALS, PROTECT, "xpcall"},
+    {GLOBALS, PROTECT, "pcall"}, {GLOBALS, HANDLE, "xpcall"}, {GLOBALS, GET_METATABLE, "getmetatable"},
     {REDIS, REGISTER, "register_function"}, {REDIS, IMPURE, "call"}, {REDIS, IMPURE, "pcall"},
     {REDIS, IMPURE, "acl_check_cmd"}, {MATH, IMPURE, "random"}, {OS, IMPURE, "clock"},
     {TABLE, INSERT, "insert"}, {TABLE, REMOVE, "remove"}, {TABLE, REMOVE, "sort"}, {TABLE, CALL_BACK, "foreach"},
@@ -66,6 +68,7 @@ struct solver {
     bool *is_reached; /* owned; for each body */
     bool has_changed;
     unsigned objects[BUILT_INS], empty_node;
+    unsigned metatables; /* a node with those of all tables */
     unsigned row_fields[KW_ARRAY_LEN(rows)], index_field, callback_field;
 };
 
@@ -115,6 +118,13 @@ static unsigned object_in(const struct solver *s, unsigned node, unsigned nth) {
 static void copy(struct solver *s, unsigned to, unsigned from) {
     if (!to) return;
     FOR_OBJECTS(object, s, from) add(s, to, object);
+}
+
+static void copy_functions(struct solver *s, unsigned to, unsigned from) {
+    FOR_OBJECTS(object, s, from) {
+        const struct kw_flow_object *source = kw_flow_graph_object(s->graph, object);
+        if (source->call_body || source->built_in > CODEC) add(s, to, object);
+    }
 }
 
 /* ---- Fields */
@@ -230,6 +240,7 @@ static void call_back(struct solver *s, const struct call *call, unsigned callee
 static void set_metatable(struct solver *s, const struct call *call) {
     unsigned table = argument(s, call, 0);
     copy(s, result(call, 0), table);
+    copy(s, s->metatables, argument(s, call, 1));
     FOR_OBJECTS(metatable, s, argument(s, call, 1)) {
         set(s, call->event, table, KW_FLOW_PROTOTYPE_FIELD, field_node(s, metatable, s->index_field));
         for (unsigned i = 0; i < kw_flow_graph_object(s->graph, metatable)->field_nodes.count; i += 2) {
@@ -255,6 +266,7 @@ static void call_on_table(struct solver *s, const struct call *call, enum built_
         call_back(s, call, argument(s, call, 1), 0);
         break;
     case SET_METATABLE: set_metatable(s, call); break;
+    case GET_METATABLE: copy(s, result(call, 0), s->metatables); break;
     case GET_ANY: get(s, result(call, 0), table, KW_FLOW_ANY_FIELD, 0); break;
     case NEXT: get(s, result(call, 1), table, KW_FLOW_ANY_FIELD, 0); break;
     case NEXT_ITEM: get(s, result(call, 1), table, KW_FLOW_ITEM_FIELD, 0); break;
@@ -282,6 +294,7 @@ static void call_built_in(struct solver *s, const struct call *call, enum built_
         for (unsigned i = 0; i < argument_count(s, call) * KW_FLOW_RESULTS; i++)
             copy(s, result(call, i % KW_FLOW_RESULTS), argument(s, call, i / KW_FLOW_RESULTS));
         break;
+    case HANDLE: call_back(s, call, argument(s, call, 1), 0); [[fallthrough]];
     case PROTECT:
         inner.skipped++;
         inner.shift++;
@@ -324,6 +337,7 @@ static void apply(struct solver *s, unsigned index) {
     case KW_FLOW_NEW: add(s, event->to, event->from); break;
     case KW_FLOW_GLOBAL: get_built_in(s, event->to, GLOBALS, event->field); break;
     case KW_FLOW_COPY: copy(s, event->to, event->from); break;
+    case KW_FLOW_FILTER: copy_functions(s, event->to, event->from); break;
     case KW_FLOW_GET: get(s, event->to, event->from, event->field, 0); break;
     case KW_FLOW_SET: set(s, index, event->to, event->field, event->from); break;
     case KW_FLOW_METHOD:
@@ -342,6 +356,7 @@ void kw_flow_solver_run(struct kw_flow_graph *graph) {
     struct solver s = {.graph = graph,
                        .is_reached = kw_calloc(KW_FLOW_COUNT(graph->bodies, struct kw_flow_body), sizeof(bool)),
                        .empty_node = kw_flow_graph_add_nodes(graph, 1),
+                       .metatables = kw_flow_graph_add_nodes(graph, 1),
                        .index_field = kw_flow_graph_field(graph, kw_arg_of("__index")),
                        .callback_field = kw_flow_graph_field(graph, kw_arg_of("callback"))};
     for (unsigned i = GLOBALS; i < BUILT_INS; i++)
