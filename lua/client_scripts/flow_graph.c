@@ -35,7 +35,7 @@ struct context {
     unsigned body, previous;
     unsigned function;        /* the body of the enclosing function */
     unsigned blocks, settled; /* the open blocks, and `previous` before the outermost */
-    bool has_returned;
+    unsigned return_count;
     enum returns returns;
     struct guard guard; /* of a lazy initialization */
 };
@@ -190,7 +190,7 @@ static bool is_at_end_of_block(const struct parser *p) {
 
 static unsigned declare(struct parser *p, struct kw_arg name, unsigned value) {
     unsigned node = new_node(p),
-             variable = APPEND(p->graph->variables, struct kw_flow_variable, name, node, p->in.body);
+             variable = APPEND(p->graph->variables, struct kw_flow_variable, name, node, .body = p->in.body);
     (void)append(&p->scope, &variable, sizeof(variable));
     copy(p, node, value);
     return variable;
@@ -218,11 +218,14 @@ static unsigned read_target(struct parser *p, struct target target) {
     return kw_flow_graph_variable(p->graph, target.variable)->node;
 }
 
-static void write_target(struct parser *p, struct target target, unsigned value) {
+static void write_target(struct parser *p, struct target target, unsigned value, enum kw_flow_literal literal) {
     if (target.table) EMIT(p, SET, .to = target.table, .from = value, .field = target.field);
     if (!target.variable) return;
     copy(p, kw_flow_graph_variable(p->graph, target.variable)->node, value);
-    if (is_shared(p, target.variable)) p->in.previous = EMIT(p, WRITE, .to = target.variable);
+    if (is_shared(p, target.variable))
+        p->in.previous = EMIT(p, WRITE, .to = target.variable, .literal = literal);
+    else
+        kw_flow_graph_variable(p->graph, target.variable)->initial = KW_FLOW_NO_LITERAL;
 }
 
 static void push(struct kw_str *list, struct kw_flow_value value) {
@@ -236,6 +239,12 @@ static unsigned nth_value(const struct kw_str *list, unsigned nth) {
     if (count == 0 || !values[count - 1].expands) return 0;
     unsigned further = nth - count + 1;
     return values[count - 1].node + (further < KW_FLOW_RESULTS ? further : KW_FLOW_RESULTS - 1);
+}
+
+static enum kw_flow_literal nth_literal(const struct kw_str *list, unsigned nth) {
+    const struct kw_flow_value *values = (const struct kw_flow_value *)list->data;
+    unsigned count = KW_FLOW_COUNT(*list, struct kw_flow_value);
+    return nth < count ? values[nth].literal : count == 0 ? KW_FLOW_NIL : KW_FLOW_NO_LITERAL;
 }
 
 /* Frees the arguments, and returns the first result's node. */
@@ -284,7 +293,8 @@ static unsigned parse_body(struct parser *p, bool runs_at_load, bool is_method) 
     expect(p, ")");
     parse_block(p);
     expect(p, "end");
-    if (!p->in.has_returned) kw_flow_graph_body(graph, index)->certain = p->in.previous;
+    EMIT(p, RETURN, .to = 0);
+    if (!p->in.return_count) kw_flow_graph_body(graph, index)->certain = p->in.previous;
     p->scope.len = scope;
     p->in = outer;
     return index;
@@ -393,7 +403,7 @@ static struct kw_flow_value parse_prefix(struct parser *p, struct target *target
                 push(&arguments, (struct kw_flow_value){.node = node});
             }
             parse_arguments(p, &arguments);
-            value = (struct kw_flow_value){call(p, event, &arguments), true};
+            value = (struct kw_flow_value){call(p, event, &arguments), .expands = true};
         }
     }
     return value;
@@ -407,11 +417,16 @@ static struct kw_flow_value parse_operand(struct parser *p) {
         p->is_open |= p->in.function < p->lazy_body;
         for (unsigned i = 0; i < KW_FLOW_RESULTS; i++)
             copy(p, first + i, kw_flow_graph_body(p->graph, p->in.function)->varargs);
-        return (struct kw_flow_value){first, true};
+        return (struct kw_flow_value){first, .expands = true};
     }
     if (p->at.token.kind == KW_LUA_STRING || p->at.token.kind == KW_LUA_NUMBER || IS_AT(p, "nil", "true", "false")) {
+        struct kw_flow_value value = {0};
+        if (IS_AT(p, "nil")) value.literal = KW_FLOW_NIL;
+        if (IS_AT(p, "false")) value.literal = KW_FLOW_FALSE;
+        if (p->at.token.kind == KW_LUA_NUMBER && p->at.token.len == 1 && p->at.token.data[0] == '0')
+            value.literal = KW_FLOW_ZERO;
         advance(p);
-        return (struct kw_flow_value){0};
+        return value;
     }
     struct target target;
     struct kw_flow_value value = parse_prefix(p, &target);
@@ -479,10 +494,12 @@ static void parse_declaration(struct parser *p, bool is_loop) {
         struct kw_str arguments = {0};
         push(&arguments, (struct kw_flow_value){.node = nth_value(&values, 1)});
         kw_str_clear(&values);
-        push(&values, (struct kw_flow_value){call(p, event, &arguments), true});
+        push(&values, (struct kw_flow_value){call(p, event, &arguments), .expands = true});
     }
-    for (unsigned i = 0; i < KW_FLOW_COUNT(names, struct kw_arg); i++)
-        declare(p, ((const struct kw_arg *)names.data)[i], nth_value(&values, i));
+    for (unsigned i = 0; i < KW_FLOW_COUNT(names, struct kw_arg); i++) {
+        unsigned variable = declare(p, ((const struct kw_arg *)names.data)[i], nth_value(&values, i));
+        if (!is_loop) kw_flow_graph_variable(p->graph, variable)->initial = nth_literal(&values, i);
+    }
     kw_str_deinit(&names);
     kw_str_deinit(&values);
 }
@@ -499,7 +516,7 @@ static void parse_assignment(struct parser *p) {
     if (take(p, "=")) {
         parse_list(p, &values);
         for (unsigned i = 0; i < KW_FLOW_COUNT(targets, struct target); i++)
-            write_target(p, ((const struct target *)targets.data)[i], nth_value(&values, i));
+            write_target(p, ((const struct target *)targets.data)[i], nth_value(&values, i), nth_literal(&values, i));
     }
     kw_str_deinit(&targets);
     kw_str_deinit(&values);
@@ -516,7 +533,7 @@ static void parse_function_statement(struct parser *p) {
         value = (struct kw_flow_value){0};
         target = (struct target){.table = table, .field = kw_flow_graph_field(p->graph, take_name(p))};
     }
-    write_target(p, target, parse_function(p, is_method));
+    write_target(p, target, parse_function(p, is_method), KW_FLOW_NO_LITERAL);
 }
 
 static bool skip_same_guard(struct parser *p, struct guard guard);
@@ -545,9 +562,10 @@ static void parse_return(struct parser *p) {
     struct kw_flow_body *function = kw_flow_graph_body(p->graph, p->in.function);
     for (unsigned i = 0; i < KW_FLOW_COUNT(values, struct kw_flow_value) + KW_FLOW_RESULTS; i++)
         copy(p, function->results + (i < KW_FLOW_RESULTS ? i : KW_FLOW_RESULTS - 1), nth_value(&values, i));
-    if (!p->in.has_returned && returns == RETURNS_ANY)
+    if (!p->in.return_count && returns == RETURNS_ANY)
         function->certain = p->in.blocks ? p->in.settled : p->in.previous;
-    p->in.has_returned = true;
+    p->in.return_count++;
+    EMIT(p, RETURN, .to = 0);
     kw_str_deinit(&values);
 }
 
@@ -625,6 +643,7 @@ static void parse_if(struct parser *p) {
 /* Parses `do`, `while`, `for` and `repeat`. */
 static void parse_loop(struct parser *p) {
     struct block block = open_block(p);
+    unsigned return_count = p->in.return_count;
     bool runs_once = IS_AT(p, "do"), repeats = take(p, "repeat");
     if (!repeats && take(p, "for"))
         parse_declaration(p, true);
@@ -636,13 +655,15 @@ static void parse_loop(struct parser *p) {
     if (repeats) (void)parse_expression(p);
     if (runs_once) block.previous = p->in.previous;
     close_block(p, block);
+    if (p->in.return_count > return_count)
+        EMIT(p, RETURN, .to = 0); /* in a later iteration, it follows all of the loop */
 }
 
 static void parse_statement(struct parser *p) {
     if (take(p, "local")) {
         if (take(p, "function")) {
             unsigned variable = declare(p, take_name(p), 0);
-            write_target(p, (struct target){.variable = variable}, parse_function(p, false));
+            write_target(p, (struct target){.variable = variable}, parse_function(p, false), KW_FLOW_NO_LITERAL);
         } else {
             parse_declaration(p, false);
         }
@@ -694,7 +715,8 @@ static struct guard skip_comparison(struct parser *p, bool follows_not, bool *me
     bool is_next = is_call && take(p, "next") && take(p, "("), is_type = is_call && take(p, "type") && take(p, "(");
     struct guard guard = skip_guard(p);
     if (is_call && !take(p, ")")) return (struct guard){0};
-    if (is_next || is_measured) guard = (struct guard){.variable = guard.variable, .is_field = true, .hash = guard.hash};
+    if (is_next || is_measured)
+        guard = (struct guard){.variable = guard.variable, .is_field = true, .hash = guard.hash};
     if (follows_not) return is_measured || is_type ? (struct guard){0} : guard; /* `not x == nil` compares `not x` */
     *means_unset = take(p, "==");
     bool compares = *means_unset || take(p, "~=") || (is_measured && take(p, ">")), is_known;
@@ -773,7 +795,7 @@ static void parse_lazy_code(struct parser *p, enum returns returns) {
     }
     bool has_else = returns != RETURNS_NEVER && !take(p, "end") && take(p, "else");
     (void)parse_branch(p, 0);
-    if (returns == RETURNS_NAME) p->is_open |= !p->in.has_returned;
+    if (returns == RETURNS_NAME) p->is_open |= !p->in.return_count;
     if (returns == RETURNS_NEVER || has_else) p->is_open |= !take(p, "end");
     if (has_else) p->is_open |= !is_at_end_of_block(p); /* only the first call would get there */
 }

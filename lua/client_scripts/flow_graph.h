@@ -27,15 +27,20 @@ struct kw_flow_set {
     unsigned count;
 };
 
+/* The values that can mean that a variable is not in use. */
+enum kw_flow_literal { KW_FLOW_NO_LITERAL, KW_FLOW_NIL, KW_FLOW_FALSE, KW_FLOW_ZERO };
+
 struct kw_flow_variable {
     struct kw_arg name;
     unsigned node, body;
+    enum kw_flow_literal initial; /* of its declaration, unless its own body assigns it again */
 };
 
 /* An expression with several values has a node for each result, in a row. */
 struct kw_flow_value {
     unsigned node;
     bool expands;
+    enum kw_flow_literal literal;
 };
 
 struct kw_flow_body {
@@ -68,6 +73,7 @@ enum kw_flow_operation {
     KW_FLOW_READ,   /* of the lasting variable `from` */
     KW_FLOW_WRITE,  /* of the lasting variable `to` */
     KW_FLOW_LAZY,   /* runs the body `to`, unless it has run before */
+    KW_FLOW_RETURN, /* its body can end here */
 };
 
 struct kw_flow_event {
@@ -75,6 +81,7 @@ struct kw_flow_event {
     unsigned to, from, field;
     unsigned first_argument, argument_count; /* values */
     unsigned body, line;
+    enum kw_flow_literal literal; /* that a write assigns */
     unsigned previous; /* the last write, call or initialization in its body that has certainly run before it */
 
     /* What the solver finds. */

@@ -2,7 +2,8 @@
  * Applies every event of the reachable bodies until no set grows. The sets and the graph's arrays can move whenever
  * something is added, so loops use indexes.
  *
- * Tables that are keys, errors or a __newindex, the metamethods of operators and code from loadstring() are not followed.
+ * Tables that are keys, errors or a __newindex, the metamethods of operators and code from loadstring() are not
+ * followed.
  */
 #include "lua/client_scripts/flow_solver.h"
 
@@ -348,6 +349,7 @@ static void apply(struct solver *s, unsigned index) {
     case KW_FLOW_CALL: call_node(s, call, event->from); break;
     case KW_FLOW_LAZY: reach(s, event->to); break;
     case KW_FLOW_READ:
+    case KW_FLOW_RETURN:
     case KW_FLOW_WRITE: break;
     }
 }

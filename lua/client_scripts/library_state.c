@@ -3,6 +3,7 @@
 
 #include <ctype.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "lua/client_scripts/flow_solver.h"
@@ -202,10 +203,73 @@ static bool is_read_first(struct judge *j, const struct use *use) {
     return is_read;
 }
 
+/* What an event or a body does to a variable, from best to worst. KEEPS may also restore it. */
+enum effect { RESTORES, KEEPS, CHANGES };
+
+static enum effect effect_of_event(const struct judge *j, const enum effect *effects, unsigned variable,
+                                   unsigned index) {
+    const struct kw_flow_event *event = event_at(j, index);
+    if (event->operation == KW_FLOW_WRITE && event->to == variable)
+        return event->literal == kw_flow_graph_variable(&j->graph, variable)->initial ? RESTORES : CHANGES;
+    enum effect effect = event->callees.count ? RESTORES : KEEPS;
+    for (unsigned i = 0; i < event->callees.count; i++) effect = MAX(effect, effects[event->callees.items[i]]);
+    return effect;
+}
+
+/* A body's events are in the order of its text, so a restore must certainly run between the last change and a return.
+ */
+static enum effect effect_of_body(struct judge *j, const enum effect *effects, unsigned variable, unsigned body) {
+    enum effect effect = RESTORES;
+    unsigned change = 0;
+    for (unsigned n = 0; n < j->events[body].count && !kw_flow_graph_is_exhausted(&j->graph); n++) {
+        unsigned index = j->events[body].items[n], last = event_at(j, index)->previous;
+        j->graph.steps += 1 + event_at(j, index)->callees.count;
+        if (effect_of_event(j, effects, variable, index) == CHANGES) change = index;
+        if (event_at(j, index)->operation != KW_FLOW_RETURN) continue;
+        for (; last > change && effect_of_event(j, effects, variable, last) != RESTORES;
+             last = event_at(j, last)->previous)
+            j->graph.steps += 1 + event_at(j, last)->callees.count;
+        if (last <= change) effect = MAX(effect, change ? CHANGES : KEEPS);
+    }
+    return effect;
+}
+
+static bool is_written_at_load(struct judge *j, const struct use *use) {
+    struct kw_flow_set bodies = walk(j, &(unsigned){1}, 1);
+    bool is_written = use->lazies.count > 0;
+    for (unsigned i = 0; i < bodies.count; i++) {
+        const struct kw_flow_set *events = &j->events[bodies.items[i]];
+        for (unsigned n = 0; n < events->count; n++) is_written |= writes(use, event_at(j, events->items[n]));
+    }
+    kw_free(bodies.items);
+    return is_written;
+}
+
+/* Returns true if each call leaves the variable at its initial value, as when it only passes something to helpers. */
+static bool is_restored(struct judge *j, const struct use *use) {
+    if (!kw_flow_graph_variable(&j->graph, use->variable)->initial || is_written_at_load(j, use)) return false;
+    enum effect *effects = kw_calloc(j->body_count, sizeof(*effects));
+    for (bool has_changed = true; has_changed && !kw_flow_graph_is_exhausted(&j->graph);) {
+        has_changed = false;
+        for (unsigned i = j->eager.count; i > 0; i--) {
+            unsigned body = j->eager.items[i - 1];
+            enum effect effect = effect_of_body(j, effects, use->variable, body);
+            has_changed |= effect > effects[body];
+            effects[body] = MAX(effects[body], effect);
+        }
+    }
+    bool is_restored = true;
+    for (unsigned i = 0; i < j->graph.callbacks.count; i++)
+        is_restored &= effects[j->graph.callbacks.items[i]] != CHANGES;
+    kw_free(effects);
+    return is_restored;
+}
+
 /* Returns an event that makes the subject a state, or 0. `variable` is or holds the subject. */
 static unsigned find_change(struct judge *j, struct use subject, unsigned variable) {
     struct use use = find_use(j, subject);
-    bool is_state = use.write && (use.has_two_values || (use.is_eager && use.is_read_lazily) || is_read_first(j, &use));
+    bool is_state = use.write && (use.has_two_values || (use.is_eager && use.is_read_lazily) ||
+                                  (is_read_first(j, &use) && !is_restored(j, &use)));
     kw_free(use.lazies.items);
     return is_state && !is_cache(j, variable) ? use.write : 0;
 }

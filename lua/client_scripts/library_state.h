@@ -3,8 +3,9 @@
  * its own values, and many calls reset them, so such a library would give wrong results.
  *
  * These do not count: a constant, also if it is computed on first use, a variable that every call assigns before it
- * reads it, and one that a comment declares to be a cache. This protects against mistakes, and is no security boundary.
- * For example, it misses a call that returns or iterates over a table before another call fills it lazily. Thread-safe.
+ * reads it or restores before it returns, and one that a comment declares to be a cache. This protects against
+ * mistakes, and is no security boundary. For example, it misses a call that returns or iterates over a table before
+ * another call fills it lazily. Thread-safe.
  */
 #pragma once
 

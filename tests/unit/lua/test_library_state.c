@@ -55,6 +55,15 @@ static const struct {
     {"D", "local D = {}" F("local t = args[1] if type(t) ~= 'table' then t = D end t.n = 1")},
     {"n", "local n = 0 local function run(f) if type(f) ~= 'table' then return f() end end" F(
               "return run(function() n = n + 1 return n end)")},
+    /* These are not always restored. */
+    {"on", "local on" F("on = true if args[1] then return 1 end on = nil") G("return on")},
+    {"on", "local on" F("on = true if args[1] then on = nil end") G("return on")},
+    {"on", "local on" F("on = nil on = args[1]") G("return on")},
+    {"on", "local on" F("on = true on = false") G("return on")},
+    {"on", "local on" F("for i = 1, 2 do if i == 2 then return end on = true end on = nil") G("return on")},
+    {"on", "local on on = 1" F("on = nil") G("return on")},
+    {"on", "local on local function set(v) on = v end set(1)" F("on = nil") G("return on")},
+    {"on", "local on local function set() on = 1 end" F("on = nil return set()") G("return on")},
     /* These only look like lazy constants. */
     {"n", "local n" F("n = (n or 0) + 1 return n")},
     {"n", "local n = 1" F("if not (not n) then n = n + 1 end return n")},
@@ -119,6 +128,11 @@ static const struct {
     {"", "local call local function get(k) return call('GET', k) end" F("call = redis.call return get(keys[1])")},
     {"", "local now local function age(t) return now - t end" F("now = redis.call('TIME')[1] return age(1)")},
     {"", "local last" F("last = args[1]")},
+    {"", "local log local function add(v) if log then log[#log + 1] = v end end "
+         "local function finish() local all = log log = nil return all end" F(
+             "if args[1] then return 0 end log = {} add(1) if args[2] then return finish() end add(2) return finish()")
+             G("add(3)")},
+    {"", "local n = 0" F("for _ in ipairs(args) do n = n + 1 end local total = n n = 0 return total")},
     {"",
      "local memo, hits = {}, 0 -- keyway:cache memo hits\n" F("memo[1] = memo[1] or {} memo[1].n = 1 hits = hits + 1")},
     {"", "-- keyway:cache *\nlocal n = 0" F("n = n + 1 return n")},
@@ -173,7 +187,7 @@ static const char *const grammar[] = {
     "sput(@v, @e)", "sif @e then @b end", "sif not a then a = @e; @b end", "sb = b or @e", "sif not @v then @b end",
     "sfor _, y in ipairs(@v) do @b end", "sdo return @e end", "sif @v then return @v end", "sM.m = M.m or @e",
     "sif @e then @b else @b end", "sif type(@v) ~= 'table' then @b end", "sif type(@v) == 'table' then @b else @b end",
-    "sdo @b end", "sif (@v == nil) then @b end", "sif @v then return @v else @b end",
+    "sa = @e; @b a = nil", "sb = nil", "sdo @b end", "sif (@v == nil) then @b end", "sif @v then return @v else @b end",
     "b@s;", "b@s; @s;", "b@s; @s; @s;",
 };
 /* clang-format on */
