@@ -173,15 +173,24 @@ bool kw_scripting_rewrite_restricted(struct kw_call *call, struct kw_mapped_comm
 
 /* ---- replies */
 
-/* Appends the error of the request's command at this position, with its function's name instead of the runner's. */
-static void restore_function_name(const struct kw_request *req, size_t position, struct kw_arg error,
-                                  struct kw_str *out) {
+/* Appends the error of the request's command at this position, with the name of the client's script or function. */
+static void restore_error(const struct kw_script_cache *cache, const struct kw_request *req, size_t position,
+                          struct kw_arg error, struct kw_str *out) {
+    const char *runner = kw_function_runner_name();
+    bool names_runner = req->plan.flags & KW_REQF_FCALL && memmem(error.data, error.len, runner, strlen(runner));
+    /* Valkey 9.1 omits the digest. */
+    bool lacks_digest = memmem(error.data, error.len, " script: on @user_script", strlen(" script: on @user_script"));
     struct kw_arg frames = kw_frame_chunk(&req->frame), *argv = NULL;
     size_t argc = 0;
-    for (size_t i = 0; i <= position; i++) argc = kw_request_parser_next_argv(&frames, &argv);
-    struct kw_arg function = kw_function_runner_parse(argv, argc).function;
-    if (!function.data && req->plan.script) function = kw_arg_of(req->plan.script->name);
-    kw_function_runner_restore_error(error, function.data ? function : kw_arg_of("function"), out);
+    for (size_t i = 0; i <= position && (names_runner || lacks_digest); i++)
+        argc = kw_request_parser_next_argv(&frames, &argv);
+    if (names_runner) {
+        struct kw_arg function = kw_function_runner_parse(argv, argc).function;
+        if (!function.data && req->plan.script) function = kw_arg_of(req->plan.script->name);
+        kw_function_runner_restore_error(error, function.data ? function : kw_arg_of("function"), out);
+    } else {
+        kw_script_restore_error(cache, argc > 1 ? argv[1] : (struct kw_arg){0}, error, out);
+    }
     kw_free(argv);
 }
 
@@ -200,12 +209,7 @@ static bool move_reply(struct kw_session *session, struct kw_outq *to, struct kw
     enum kw_denial denial = kw_acl_preamble_take_denial(error, &len, &object);
     if (denial) kw_acl_log_denial(session, &(struct kw_acl_verdict){denial, {object.data, object.len}, 0}, true);
     kw_str_deinit(&object);
-    const char *runner = kw_function_runner_name();
-    if (req->plan.flags & KW_REQF_FCALL && memmem(error, len, runner, strlen(runner)))
-        restore_function_name(req, position, (struct kw_arg){error, len}, &restored);
-    else
-        kw_script_restore_error(session->worker->scripts.cache, (struct kw_arg){0}, (struct kw_arg){error, len},
-                                &restored);
+    restore_error(session->worker->scripts.cache, req, position, (struct kw_arg){error, len}, &restored);
     bool ok = kw_outq_copy_try(to, pool, restored.data, restored.len, MAX(restored.len, COPY_MAX)) != NULL;
     kw_str_deinit(&restored);
     kw_free(error);
