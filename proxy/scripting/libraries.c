@@ -87,11 +87,12 @@ static void broadcast_change(const struct kw_call *call, const struct kw_str *fr
     kw_fan_out_broadcast(&call->session->pipeline, call->cmd, frame->data, frame->len, &options);
 }
 
-/* ---- FUNCTION LOAD REPLACE */
+/* ---- FUNCTION LOAD */
 
 /*
  * Many applications load their library on every connection, and should not wait for the lease each time. If all shards
- * have this very code, nothing is replaced. A reply must still not be immediate:
+ * have this very code, nothing is replaced. Nor is its state checked, so an application whose library an upgrade or a
+ * restore has kept can still start. A reply must still not be immediate:
  *
  *   1. Client A replaces version 1 with version 2 on every shard, and its reply waits.
  *   2. Client B loads version 2 too, and gets its reply.
@@ -102,8 +103,9 @@ static void broadcast_change(const struct kw_call *call, const struct kw_str *fr
 struct reload {
     struct kw_async_steps steps;
     /* CONFIRMING loads without REPLACE. That keeps the stamp, but fails like any write, as above maxmemory. */
-    enum { COMPARING, REPLACING, CONFIRMING, STAMPING } phase;
+    enum { COMPARING, LOADING, CONFIRMING, STAMPING } phase;
     struct kw_str code, name; /* owned */
+    bool replaces;
 };
 
 static void reload_free(void *context) {
@@ -116,12 +118,15 @@ static void reload_free(void *context) {
 static void send_reload_step(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
     const struct reload *reload = parent->group->context;
     bool is_query = reload->phase == STAMPING;
-    struct kw_broadcast_options options = {.tolerant = reload->phase != REPLACING, .admin = is_query, .reads = is_query};
+    struct kw_broadcast_options options = {.tolerant = reload->phase != LOADING, .admin = is_query, .reads = is_query};
     struct kw_str frame = {0};
     KW_ASSERT(reload->phase != COMPARING);
-    if (reload->phase == REPLACING) kw_resp_command(&frame, "FUNCTION LOAD REPLACE %.*s", KW_ARG(reload->code));
-    if (reload->phase == CONFIRMING) kw_resp_command(&frame, "FUNCTION LOAD %.*s", KW_ARG(reload->code));
-    if (reload->phase == STAMPING) kw_resp_command(&frame, "KW.LIBRARIES");
+    if (is_query)
+        kw_resp_command(&frame, "KW.LIBRARIES");
+    else if (reload->phase == LOADING && reload->replaces)
+        kw_resp_command(&frame, "FUNCTION LOAD REPLACE %.*s", KW_ARG(reload->code));
+    else
+        kw_resp_command(&frame, "FUNCTION LOAD %.*s", KW_ARG(reload->code));
     kw_fan_out_broadcast_again(parent, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
@@ -136,9 +141,36 @@ static bool lists_library(const redisReply *libraries, const struct reload *relo
     return false;
 }
 
+static bool keeps_state(struct kw_arg code) {
+    struct kw_library_state state = kw_library_state_find(code);
+    return kw_library_state_exists(&state);
+}
+
+/* Returns true after setting the reply. FUNCTION RESTORE has no such check, so that a backup keeps every library. */
+static bool rejects_state(struct kw_worker *worker, struct kw_request *req, const struct kw_str *code) {
+    enum { NAME_MAX_BYTES = 100 };
+    struct kw_library_state state = kw_library_state_find((struct kw_arg){code->data, code->len});
+    struct kw_arg name = {state.variable.data, MIN(state.variable.len, NAME_MAX_BYTES)};
+    if (state.is_unknown) {
+        kw_request_reply_error(worker, req,
+                               KW_LIBRARY_STATE_ERROR
+                               ": it is too complex to check whether its calls change its variables. Split it, or add "
+                               "the line '" KW_LIBRARY_STATE_CACHE_COMMENT " *' if no result depends on an earlier "
+                               "call's variables.");
+    } else if (kw_library_state_exists(&state)) {
+        kw_request_reply_error(worker, req,
+                               KW_LIBRARY_STATE_ERROR
+                               ": line %u changes the variable '%.*s', which later calls can read. Each shard has its "
+                               "own value, and calls can reset it. Keep the value in a key. If it is only a cache, "
+                               "add the line '" KW_LIBRARY_STATE_CACHE_COMMENT " %.*s'.",
+                               state.line, KW_ARG(name), KW_ARG(name));
+    }
+    return kw_library_state_exists(&state);
+}
+
 static bool merge_reload_step(struct kw_worker *worker, struct kw_request *parent) {
     struct reload *reload = parent->group->context;
-    if (reload->phase == REPLACING) return merge_change(worker, parent);
+    if (reload->phase == LOADING) return merge_change(worker, parent);
     bool is_same = true, has_failed = false;
     uint64_t stamps = 0;
     for (uint32_t i = 0; i < parent->group->part_count && is_same && !has_failed; i++) {
@@ -155,15 +187,21 @@ static bool merge_reload_step(struct kw_worker *worker, struct kw_request *paren
         if (reply) freeReplyObject(reply);
     }
     if (has_failed) return true;
-    if (reload->phase != STAMPING) {
-        reload->phase = !is_same ? REPLACING : reload->phase == COMPARING ? CONFIRMING : STAMPING;
+    if (reload->phase == COMPARING) {
+        if (!is_same && rejects_state(worker, parent, &reload->code)) return true;
+        reload->phase = is_same && reload->replaces ? CONFIRMING : LOADING;
+        return kw_async_steps_continue(worker, parent);
+    }
+    if (reload->phase == CONFIRMING && kw_key_locks_have_module(worker)) {
+        reload->phase = STAMPING;
         return kw_async_steps_continue(worker, parent);
     }
     struct kw_str text = {0};
     kw_str_resp_bulk(&text, reload->name.data, reload->name.len);
     kw_request_reply_text(worker, parent, text.data, text.len);
     kw_str_deinit(&text);
-    return delay_reply(worker, parent, is_same ? kw_scripting_function_list_age_us(worker, stamps) : 0);
+    bool has_stamps = reload->phase == STAMPING && is_same;
+    return delay_reply(worker, parent, has_stamps ? kw_scripting_function_list_age_us(worker, stamps) : 0);
 }
 
 /* Returns the name in the first line. A name in quotes is returned with them, so that it matches no library. */
@@ -176,9 +214,9 @@ static struct kw_arg library_name(struct kw_arg code) {
     return name;
 }
 
-static void start_reload(const struct kw_call *call, struct kw_arg code) {
+static void start_reload(const struct kw_call *call, struct kw_arg code, bool replaces) {
     struct reload *reload = kw_malloc(sizeof(*reload));
-    *reload = (struct reload){.steps.next = send_reload_step, .phase = COMPARING};
+    *reload = (struct reload){.steps.next = send_reload_step, .phase = COMPARING, .replaces = replaces};
     struct kw_arg name = library_name(code);
     kw_str_set(&reload->code, code.data, code.len);
     kw_str_set(&reload->name, name.data, name.len);
@@ -335,41 +373,16 @@ static void forward(const struct kw_call *call) {
     kw_str_deinit(&frame);
 }
 
-/* FUNCTION RESTORE does not check this, so that a backup or an import keeps every library. */
-static void reject_state(const struct kw_call *call, const struct kw_library_state *state) {
-    enum { NAME_MAX_BYTES = 100 };
-    struct kw_arg name = {state->variable.data, MIN(state->variable.len, NAME_MAX_BYTES)};
-    struct kw_str error = {0};
-    if (state->is_unknown) {
-        kw_str_append_text(&error, KW_LIBRARY_STATE_ERROR
-                           ": it is too complex to check whether its calls change its "
-                           "variables. Split it, or add the line '" KW_LIBRARY_STATE_CACHE_COMMENT " *' if no result "
-                           "depends on an earlier call's variables.");
-    } else {
-        kw_str_printf(
-            &error,
-            KW_LIBRARY_STATE_ERROR
-            ": line %u changes the variable '%.*s', which later calls can read. Each "
-            "shard has its own value, and calls can reset it. Keep the value in a key. If it is only a cache, "
-            "add the line '" KW_LIBRARY_STATE_CACHE_COMMENT " %.*s'.",
-            state->line, KW_ARG(name), KW_ARG(name));
-    }
-    (void)kw_admission_fail(call->session, call->cmd, error.data);
-    kw_str_deinit(&error);
-}
-
 static void load(const struct kw_call *call) {
     struct kw_arg code = call->argv[call->argc - 1];
     if (kw_library_reserved_matches_code(code)) {
         (void)reject(call);
         return;
     }
-    struct kw_library_state state = kw_library_state_find(code);
-    bool replaces = call->argc == 4 && kw_arg_is_option(&call->argv[2], "replace");
-    if (kw_library_state_exists(&state))
-        reject_state(call, &state);
-    else if (replaces && kw_key_locks_have_module(call->session->worker))
-        start_reload(call, code);
+    bool replaces = call->argc > 3, is_valid = true;
+    for (size_t i = 2; i < call->argc - 1; i++) is_valid &= kw_arg_is_option(&call->argv[i], "replace");
+    if (is_valid && (replaces || keeps_state(code)))
+        start_reload(call, code, replaces);
     else
         forward(call);
 }

@@ -80,8 +80,9 @@ class Functions(ComparisonTest):
     @pytest.mark.core
     def test_errors_and_flags_are_those_of_one_server(self):
         calls = [("FCALL", "run", 1, "a"), ("FCALL_RO", "RUN", 1, "a"), ("FCALL", "run", 2, "a"), ("FCALL", "absent", 1, "a")]
+        calls.insert(0, ("FCALL", "run", 2, "a", "b"))
         for body, flags in (("return redis.call('INCR', KEYS[1])", "'no-writes'"), ("return ARGV.x.y", ""), ("return {err = 'NO ' .. #ARGV}", "")):
-            self.assertSameReplies(("FUNCTION", "LOAD", "REPLACE", library(body, flags)), *calls, *multi(*calls[:2], calls[3]))
+            self.assertSameReplies(("FUNCTION", "LOAD", "REPLACE", library(body, flags)), *calls, *multi(*calls[1:3], calls[4]), *multi(*calls[:2]))
 
     def test_a_node_that_loses_the_runner_gets_it_again(self):
         self.load("return redis.call('INCR', KEYS[1])")
@@ -149,6 +150,8 @@ class Functions(ComparisonTest):
         self.reference("FUNCTION", "LOAD", COUNTER)
         self.c.ok("FUNCTION", "RESTORE", self.reference("FUNCTION", "DUMP"))
         self.assertNotIsInstance(self.c("FCALL", "run", 1, "a"), ReplyError)
+        self.assertSameReplies(("FUNCTION", "LOAD", "REPLACE", COUNTER), ("FUNCTION", "LOAD", COUNTER))  # as its application starts
+        self.assertError(self.c("FUNCTION", "LOAD", "REPLACE", COUNTER + " "), "ERR The library was not loaded")
         self.c.ok("FUNCTION", "LOAD", "REPLACE", COUNTER + "\n" + reply.text.split("'")[-2])
 
     @pytest.mark.core
