@@ -225,7 +225,6 @@ class SubscriberCounts(ComparisonTest):
             transaction = multi(("INCR", first), "PUBLISH jobs m", ("INCR", second), "PUBLISH joke m", "PUBLISH other m")
             self.assertSameReplies(*transaction, ("EVAL", "return redis.call(unpack(ARGV))", 1, first, "publish", "jobs", "m"))
 
-    @pytest.mark.xfail(strict=True, reason="limitation: only the channel's shard knows the subscribers of other proxies")
     def test_a_script_counts_those_of_other_proxies(self):
         self.subscribe(self.start_proxy(self.DIRECTIVES), "SUBSCRIBE", "far")
         self.assertSameReplies(("EVAL", self.PUBLISH, 1, "a", "far"))
