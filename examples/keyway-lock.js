@@ -2,7 +2,7 @@
 /*
  * A Keyway lock that renews itself through any proxy, and reports a loss before its lease ends.
  *
- * Copy this file into your application. It needs Node.js 18 and ioredis 5, or later. See docs/develop/locks.md.
+ * Copy this file into your application. It needs Node.js 26 and ioredis 5, or later. See docs/develop/locks.md.
  */
 
 const { randomUUID } = require('node:crypto');

@@ -21,9 +21,9 @@ async function nodeRedis() {
 }
 
 const variants = [
-  { name: 'BullMQ 5', bull: require('bullmq'), connection: async () => address },
-  { name: 'BullMQ 6 on ioredis', bull: require('bullmq6'), connection: async () => address },
-  { name: 'BullMQ 6 on node-redis', bull: require('bullmq6'), connection: nodeRedis },
+  { name: 'BullMQ 5', bull: require('bullmq5'), connection: async () => address },
+  { name: 'BullMQ 6 on ioredis', bull: require('bullmq'), connection: async () => address },
+  { name: 'BullMQ 6 on node-redis', bull: require('bullmq'), connection: nodeRedis },
 ];
 
 for (const { name, bull, connection } of variants) {

@@ -4,7 +4,7 @@
  */
 
 const { test, before, after } = require('node:test');
-const Redis = require(process.env.KEYWAY_IOREDIS ?? 'ioredis');
+const Redis = require(process.env.KEYWAY_IOREDIS ?? 'ioredis5');
 const { assert, host, port, script, range, until } = require('./support');
 
 let redis;

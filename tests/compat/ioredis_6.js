@@ -1,5 +1,5 @@
 'use strict';
 /* Runs the ioredis 5 tests on ioredis 6 with its default protocol. */
-process.env.KEYWAY_IOREDIS = 'ioredis6';
+process.env.KEYWAY_IOREDIS = 'ioredis';
 require('./ioredis');
 require('./ioredis_edges');

@@ -2,7 +2,7 @@
 /* Tests ioredis 5: connecting and disconnecting, passwords, errors, large values and concurrency. */
 
 const { test, before, after } = require('node:test');
-const Redis = require(process.env.KEYWAY_IOREDIS ?? 'ioredis');
+const Redis = require(process.env.KEYWAY_IOREDIS ?? 'ioredis5');
 const { assert, host, port, auth, bytes, digest, range, once, errors } = require('./support');
 
 let redis;

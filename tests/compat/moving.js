@@ -4,7 +4,7 @@
  * password. Those behind the load balancer have none, and accept any.
  */
 
-const Redis = require('ioredis6');
+const Redis = require('ioredis');
 const redis = require('redis');
 const { assert, test, host, port, auth, range, until, ioredisFactory, nodeRedisFactory } = require('./support');
 

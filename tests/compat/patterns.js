@@ -34,7 +34,7 @@ function nodeRedisDriver(library, options) {
 }
 
 const drivers = [
-  { name: 'ioredis 5', connect: ioredisDriver(require('ioredis'), {}) },
+  { name: 'ioredis 5', connect: ioredisDriver(require('ioredis5'), {}) },
   { name: 'node-redis 4', connect: nodeRedisDriver(require('redis4'), {}) },
   { name: 'node-redis 6', connect: nodeRedisDriver(require('redis'), { RESP: 2, commandOptions: { timeout: 0 } }) },
 ];

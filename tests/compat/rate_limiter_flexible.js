@@ -11,8 +11,8 @@ const {
   RateLimiterRes,
 } = require('rate-limiter-flexible');
 
-const ioredis5 = ioredisFactory(require('ioredis'));
-const ioredis6 = ioredisFactory(require('ioredis6'));
+const ioredis5 = ioredisFactory(require('ioredis5'));
+const ioredis6 = ioredisFactory(require('ioredis'));
 const clients = [
   { name: 'ioredis 5', connect: async () => ({ storeClient: ioredis5() }) },
   { name: 'ioredis 6', connect: async () => ({ storeClient: ioredis6() }) },

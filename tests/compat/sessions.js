@@ -8,7 +8,6 @@ const { assert, test, range, until, once, ioredisFactory, nodeRedisFactory } = r
 const nodeTest = require('node:test');
 const express = require('express');
 const session = require('express-session');
-const { RedisStore } = require('connect-redis');
 const Redis = require('ioredis');
 
 /* Implements the node-redis methods that connect-redis calls on top of ioredis. */
@@ -26,7 +25,7 @@ const connectNodeRedis = Object.fromEntries(
   [['4', 'redis4'], ['5', 'redis5'], ['6', 'redis']].map(([version, library]) => [version, nodeRedisFactory(require(library))])
 );
 
-/* connect-redis 9 passes the expiration in the format of node-redis 5, which version 4 ignores. */
+/* connect-redis passes the expiration in the format of node-redis 5, which version 4 ignores. */
 const forFour = (client) => ({
   ...adapt({}),
   get: (key) => client.get(key),
@@ -52,6 +51,7 @@ nodeTest.after(() => servers.forEach((server) => (server.closeAllConnections(), 
 /* Starts the application. A login records the user's session and revokes the previous one. */
 async function start(client, prefix) {
   const redis = connectIoredis();
+  const { RedisStore } = await import('connect-redis'); // It cannot be loaded with require().
   const store = new RedisStore({ client, prefix: `${prefix}sess:` });
   const app = express();
   app.use(session({ store, secret: 'a secret', resave: false, saveUninitialized: false, cookie: { maxAge: 600000 } }));

@@ -62,9 +62,6 @@ PROGRAMS = [
 SLOW = {"node_redis_5.js", "node_redis_6_resp2.js"}
 # One shard carries the channels, as in a cluster that Keyway has created. These programs also run with broadcasts.
 BROADCAST = ["socket_io.js", "redis_py_pubsub.py"]
-# These programs also run on the Node.js 18 of Debian 12. The others use packages that require MIN_NODE.
-ANY_NODE = {"ioredis.js", "ioredis_edges.js", "node_redis_4.js", "node_redis_5.js"}
-MIN_NODE = (20, 14)
 PASSWORD = "s3cret-word"
 
 
@@ -92,13 +89,8 @@ def command_for(program):
     if not program.endswith(".js"):
         return [sys.executable, "-B", path]
     harness.ensure_node_packages()
-    version = tuple(int(n) for n in subprocess.check_output(["node", "--version"], text=True).lstrip("v").split(".")[:2])
-    if version >= MIN_NODE:
-        # Without --test-force-exit, a failed case that leaves a connection open would keep the program running.
-        return ["node", "--test-reporter=tap", "--test-force-exit", path]
-    if program not in ANY_NODE:
-        pytest.skip("needs Node.js %d.%d or newer" % MIN_NODE)
-    return ["node", "--test-reporter=tap", path]
+    # Without --test-force-exit, a failed case that leaves a connection open would keep the program running.
+    return ["node", "--test-reporter=tap", "--test-force-exit", path]
 
 
 def sees_both_proxies(proxy):

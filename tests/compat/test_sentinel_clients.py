@@ -30,8 +30,8 @@ import harness
 
 HERE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "sentinel")
 PROGRAMS = {
-    "ioredis 5": ["node", "clients.js", "ioredis"],
-    "ioredis 6": ["node", "clients.js", "ioredis6"],
+    "ioredis 5": ["node", "clients.js", "ioredis5"],
+    "ioredis 6": ["node", "clients.js", "ioredis"],
     "node-redis 5": ["node", "clients.js", "redis5"],
     "node-redis 6": ["node", "clients.js", "redis"],
     "redis-py": [sys.executable, "-B", "clients.py", "redis-py"],
@@ -118,8 +118,6 @@ class Deployment:
         harness.wait_until(lambda: all(self.query(port, "CKQUORUM").startswith(b"OK 3") for port in self.ports), 20, "three ready proxies")
 
     def start_programs(self, directory, **env):
-        if int(subprocess.check_output(["node", "--version"], text=True).lstrip("v").split(".")[0]) < 20:
-            pytest.skip("needs Node.js 20 or newer")
         harness.ensure_node_packages()
         self.start(PROGRAMS, directory, **env)
         assert [self.was_used(self.proxies[port]) for port in self.ports] == [True, False, False]

@@ -7,13 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 import docs
 import harness
 
 DOCUMENTED_PORT = "7379"
-MIN_NODE = (20, 14)
 INTERPRETERS = {"python": sys.executable, "js": "node", "php": "php", "ruby": "ruby"}
 
 _FILE_NAME = re.compile(r"\A(?:<\?php\n)?(?:#|//) ([\w/]+\.\w+)\n")
@@ -24,13 +21,6 @@ def directives(page, heading):
     (block,) = docs.blocks(page, "conf", heading)
     lines = (shlex.split(line, comments=True) for line in block.text.splitlines())
     return {fields[0]: fields[1:] for fields in lines if fields}
-
-
-def _require_node():
-    version = subprocess.check_output(["node", "--version"], text=True)
-    if tuple(int(n) for n in version.lstrip("v").split(".")[:2]) < MIN_NODE:
-        pytest.skip("needs Node.js %d.%d or newer" % MIN_NODE)
-    harness.ensure_node_packages()
 
 
 class Section:
@@ -62,7 +52,7 @@ class Section:
 
     def _save(self, language, text):
         if language == "js":
-            _require_node()
+            harness.ensure_node_packages()
         named = _FILE_NAME.match(text)
         path = self.directory / (named[1] if named else "sample." + language)
         assert not path.exists(), "the section has two samples named " + path.name

@@ -42,17 +42,12 @@ class Libraries(LearningTest):
             plain_cost = worker.commands_per_job([plain], JOBS)
         self.assertLess(self.run_until_learned(library), 3 * plain_cost)
 
-    def need_node(self):
-        if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
-            self.skipTest("needs Node.js 20")
-        harness.ensure_node_packages()
-
     def test_bullmq(self):
-        self.need_node()
+        harness.ensure_node_packages()
         self.run_until_learned(LIBRARIES["bullmq"])
 
     def test_kue(self):
-        self.need_node()
+        harness.ensure_node_packages()
         for prefix in ("q", "shop"):
             self.run_until_learned(Library("Kue", "kue_jobs.js", (prefix,), prefix))
 
@@ -77,7 +72,7 @@ class Libraries(LearningTest):
         self.check("dramatiq", arguments=("dramatiq", "blog:tasks"), family="blog:tasks")
 
     def test_groupmq(self):
-        self.need_node()
+        harness.ensure_node_packages()
         self.check("groupmq")
 
     def test_docket(self):

@@ -92,8 +92,6 @@ class QueueBacklog(harness.ProxyTest):
         harness.wait_until(lambda: not any(node("KEYS", "keyway:{*}locks") for node in self.cluster.nodes), what="the locks to be released")
 
     def drain_bullmq(self, jobs, *queues, during=None):
-        if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
-            self.skipTest("needs Node.js 20")
         harness.ensure_node_packages()
         states = ("wait", "active", "delayed", "prioritized", "waiting-children", "failed")
         self.drain("bullmq_jobs.js", jobs, ["bull:%s:%s" % (queue, state) for queue in queues for state in states], *queues, during=during)

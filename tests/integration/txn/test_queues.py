@@ -65,8 +65,6 @@ class Queues(harness.ProxyTest):
         self.assertEqual(remaining & set(rows) - flows, set())
 
     def test_bullmq(self):
-        if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
-            self.skipTest("needs Node.js 20")
         harness.ensure_node_packages()
         self.check_advised_families("BullMQ-5", "node", "--test-force-exit", "--test-name-pattern=BullMQ 5", "bullmq.js")
 
