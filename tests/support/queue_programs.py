@@ -46,7 +46,7 @@ LIBRARIES = {
     "arq": Library("arq", "arq_jobs.py", (), "arq", "arq-0.26"),
     "dramatiq": Library("Dramatiq (imitated)", "imitated_jobs.py", ("dramatiq",), "dramatiq"),
     "groupmq": Library("GroupMQ", "groupmq_jobs.js", ("mail",), "groupmq:mail"),
-    "docket": Library("Docket", "docket_jobs.py", ("docket",), "docket", "docket-0.17"),
+    "docket": Library("Docket", "docket_jobs.py", ("docket",), "docket", "docket-0.18"),
     "sidekiq-unique-jobs": Library("sidekiq-unique-jobs (imitated)", "imitated_jobs.py", ("sidekiq-unique-jobs",), "uniquejobs"),
     "laravel": Library("Laravel", "laravel_jobs.php", (), "queues:default"),
     "sidekiq": Library("Sidekiq", "sidekiq_jobs.rb", (), "queue"),

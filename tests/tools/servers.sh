@@ -71,7 +71,7 @@ server_from_debian() (
     return 2
 )
 
-# server_path NAME: prints the absolute path of a tested release, ansible-lint-26.3, arq-0.26, docket-0.17, go-1.26
+# server_path NAME: prints the absolute path of a tested release, ansible-lint-26.3, arq-0.26, docket-0.18, go-1.26
 # or ruff-0.16. Installs it if needed.
 # Returns 1 if the program is unavailable, and 2 if it is misconfigured or the installation fails.
 server_path() {
@@ -79,7 +79,7 @@ server_path() {
     case $name in
         ansible-lint-26.3) variable=KEYWAY_ANSIBLE_LINT program=ansible-lint version=26.3.0 ;;
         arq-0.26) variable=KEYWAY_TEST_ARQ program=arq version=0.26.1 ;;
-        docket-0.17) variable=KEYWAY_TEST_DOCKET program=docket version=0.17.3 package=pydocket ;;
+        docket-0.18) variable=KEYWAY_TEST_DOCKET program=docket version=0.18.2 package=pydocket ;;
         go-1.26) variable=KEYWAY_TEST_GO program=go version=1.26.3 package=go-nocgo ;;
         ruff-0.16) variable=KEYWAY_TEST_RUFF program=ruff version=0.16.9 ;;
         *)
