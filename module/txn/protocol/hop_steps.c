@@ -379,10 +379,13 @@ static bool open_hop(struct kw_hop *h) {
 }
 
 static void end_undo(struct kw_hop *h) {
+    enum { MAX_REPEATED_BYTES = 1 << 20 }; /* of the log, which is about 10,000 small writes */
     if (!h->is_suspended && !kw_step_has_failed(h->step)) {
         kw_undo_commit(&h->undo);
         return;
     }
+    /* Each further key would repeat all of this work, and block the node again. */
+    h->needs_token |= h->can_lock && h->undo.bytes > MAX_REPEATED_BYTES;
     kw_undo_roll_back(&h->undo);
     h->has_written = false;
 }

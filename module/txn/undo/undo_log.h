@@ -16,6 +16,8 @@ struct kw_undo_key {
     long long expiry_ms;               /* before the first write: a Unix time, KW_NO_EXPIRY or KW_NO_KEY */
     bool is_whole;                     /* the log replaces the entire value, so later writes need no inverse */
     struct kw_undo_removals *removals; /* NULL unless it is a stream that loses entries at the commit */
+    bool has_saved_length;             /* of a string */
+    struct kw_undo_counted *counted;   /* NULL unless it is a stream whose oldest entries have been counted */
 };
 
 /* A client's call, and one of its keys. */

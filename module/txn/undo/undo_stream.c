@@ -174,14 +174,43 @@ static bool parse_trim(struct kw_text_list argv, size_t start, struct trim *trim
     return parse_count(args[at + 2], &trim->limit);
 }
 
+/* A stream's oldest entries stay until the commit, so a loop of trims would otherwise read them again and again. */
+struct kw_undo_counted {
+    long long count;
+    struct stream_id last; /* the newest of them */
+};
+
+static struct kw_text exclusive_bound(struct kw_undo *undo, struct kw_text full_id) {
+    return kw_arena_join(&undo->step->scratch, LIST(TEXT("("), full_id));
+}
+
+static void remember_counted(struct kw_undo_call *call, struct kw_text last_entry, long long count) {
+    struct kw_undo_key *key = call->key;
+    struct kw_text_list fields = kw_reply_elements(&call->undo->step->scratch, last_entry);
+    struct stream_id last;
+    if (fields.count == 0 || !parse_id(kw_reply_string(fields.items[0]), &last)) return;
+    if (!key->counted) key->counted = kw_arena_alloc(&call->undo->step->arena, sizeof(*key->counted));
+    *key->counted = (struct kw_undo_counted){count, last};
+}
+
 /* Counts the entries before the trim's ID, up to `limit`. */
 static long long count_older(struct kw_undo_call *call, const struct trim *trim, long long limit) {
     struct kw_undo *undo = call->undo;
-    struct kw_text end =
-        kw_arena_join(&undo->step->scratch, LIST(TEXT("("), kw_undo_stream_full_id(undo, trim->min_id)));
+    const struct kw_undo_counted *counted = call->key->counted;
+    struct kw_text start = TEXT("-"), end = exclusive_bound(undo, kw_undo_stream_full_id(undo, trim->min_id));
+    long long count = 0;
+    if (counted && precedes(format_id(undo, counted->last), trim->min_id)) {
+        start = exclusive_bound(undo, format_id(undo, counted->last));
+        count = counted->count;
+    }
+    if (count >= limit) return limit;
+
     struct kw_text_list read =
-        LIST(TEXT("XRANGE"), call->key->name, TEXT("-"), end, TEXT("COUNT"), kw_undo_log_number(undo, limit));
-    return (long long)kw_reply_head(kw_undo_log_read(undo, read)).children;
+        LIST(TEXT("XRANGE"), call->key->name, start, end, TEXT("COUNT"), kw_undo_log_number(undo, limit - count));
+    struct kw_text_list entries = kw_reply_elements(&undo->step->scratch, kw_undo_log_read(undo, read));
+    count += (long long)entries.count;
+    if (entries.count > 0) remember_counted(call, entries.items[entries.count - 1], count);
+    return count;
 }
 
 /* Counting by ID reads the entries, and would include the deleted ones. */

@@ -19,7 +19,10 @@ static void truncate_string(struct kw_undo *undo, struct kw_text_list args) {
     kw_undo_log_write(undo, LIST(TEXT("SET"), key, {value.data, (size_t)length}));
 }
 
+/* Truncating copies the entire string, so a loop of writes must do it only once. The oldest inverse runs last. */
 bool kw_undo_string_save_length(struct kw_undo_call *call) {
+    if (call->key->has_saved_length) return true;
+    call->key->has_saved_length = true;
     struct kw_text length = kw_undo_log_number(call->undo, call->info.length);
     kw_undo_log_add_function(call->undo, truncate_string, LIST(call->key->name, length));
     return true;

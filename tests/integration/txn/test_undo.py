@@ -122,6 +122,29 @@ class Undo(ComparisonTest):
         self.assertEqual(self.c(*script_call(ENDS_AT_KEY, parse("incr {a}n | del {a}h0"), "b")), [1, 1])
         self.assertEqual(self.c("MGET", "{a}n", "{a}h0", "b"), [b"1", None, b"1"])
 
+    def test_a_loop_is_undone_with_one_copy_of_its_string(self):
+        node = self.node_of(b"a")
+        self.c.ok("SET", "{a}log", "start")
+        before = node.calls("set")
+        self.assertUndone(self.c(*script_call(IS_REJECTED, parse("append {a}log x | setrange {a}log 2 yy | setbit {a}log 9999 1") * 100)))
+        self.assertLess(node.calls("set") - before, 5)
+        self.assertEqual(self.c("GET", "{a}log"), b"start")
+
+    def test_a_loop_of_trims_reads_each_old_entry_once(self):
+        """Reading all older entries for each trim would take minutes, so the call would time out."""
+        fill = "for i = 1, 50000 do redis.call('XADD', KEYS[1], i .. '-1', 'f', i) end"
+        add = "for i = 1, 10000 do redis.call('XADD', ARGV[1], 'MINID', 30000 + i, (50000 + i) .. '-1', 'f', i) end"
+        calls = parse("xtrim {a}x minid 40100 | xtrim {a}x minid 40050 | xtrim {a}x minid 40100-2 | xtrim {a}x minid 40100-2 | xlen {a}x")
+        self.assertSameReplies(("EVAL", fill, 1, "{a}x"), ("EVAL", add, 1, "a", "{a}x"), script_call(ENDS_AT_KEY, calls), "XRANGE {a}x - + COUNT 1")
+
+    def test_a_long_run_is_not_repeated_for_each_further_key(self):
+        node, writes = self.node_of(b"a"), 20000
+        script = "for i = 1, ARGV[1] do redis.call('SETNX', '{a}' .. i, i) end for i = 1, 9 do redis.call('INCR', '{b}' .. i) end"
+        before = node.calls("setnx")
+        self.c.ok("EVAL", script, 1, "a", writes)
+        self.assertLessEqual(node.calls("setnx") - before, 3 * writes)
+        self.assertEqual(self.c("DBSIZE"), writes + 9)
+
     def test_an_approximate_trim_keeps_what_one_server_keeps(self):
         add = "for i = 1, 30 do redis.call('XADD', ARGV[1], 'MAXLEN', '~', 120, '*', 'f', string.rep('x', ARGV[2])) end"
         self.assertSameReplies(*[step for size in (1, 900) for step in [("EVAL", add, 1, "a", "{a}x", size), "XLEN {a}x"] * 10])
