@@ -108,6 +108,7 @@ static void release_all(struct kw_node *node, bool is_deposed) {
     if (LIST_EMPTY(&unvisited)) return;
     LIST_FIRST(&unvisited)->seals.entry.le_prev = &LIST_FIRST(&unvisited);
     LIST_INIT(&node->seals.waiting);
+    /* NOLINTNEXTLINE(clang-analyzer-core.StackAddressEscape): the loop ends only when no link is in that list */
     for (struct kw_link *link; (link = LIST_FIRST(&unvisited));) {
         unlist_link(link);
         if (!link->seals.numbered.head) continue;
