@@ -71,7 +71,7 @@ struct value {
 struct variable {
     struct value value;
     unsigned parameter_count;
-    bool escaped;
+    bool has_varargs, escaped;
 };
 
 struct name {
@@ -440,8 +440,10 @@ static void call_command(struct parser *p, struct kw_script_call *call, unsigned
 static void call_function(struct parser *p, unsigned function, unsigned first) {
     unsigned count = p->variables[function].parameter_count;
     for (unsigned i = 0; i < count; i++) store(p, function + 1 + i, nth_value(p, first, i));
-    escape(p, nth_value(p, first, count)); /* the last value can also expand into "..." */
-    escape_list(p, first + count);
+    if (p->variables[function].has_varargs) {
+        escape(p, nth_value(p, first, count)); /* the last value can also expand into "..." */
+        escape_list(p, first + count);
+    }
     p->value_count = first;
 }
 
@@ -509,7 +511,8 @@ static struct value parse_function(struct parser *p, bool is_method) {
         (void)take(p, ",");
     }
     p->variables[function].parameter_count = p->variable_count - function - 1;
-    if (take(p, "...")) declare(p, kw_arg_of("arg"), unknown);
+    p->variables[function].has_varargs = take(p, "...");
+    if (p->variables[function].has_varargs) declare(p, kw_arg_of("arg"), unknown);
     expect(p, ")");
     parse_block(p);
     expect(p, "end");

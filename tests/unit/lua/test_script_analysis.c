@@ -82,6 +82,8 @@ static const struct {
     {0, LIBRARY "redis.register_function('f', function(names) return redis.call('GET', names[1]) end)"},
     {0, LIBRARY
      "local function f(k) redis.call('GET', k[1]) end redis.register_function{function_name = 'f', callback = f}"},
+    {0, LIBRARY "redis.register_function('version', function() return 1 end)"},
+    {UNKNOWN, LIBRARY "redis.register_function('f', function(...) local keys = ... keys[1] = 'x' end)"},
     {UNKNOWN, LIBRARY "redis.register_function('f', function(_, keys) redis.call('GET', keys[1]) end)"},
     {UNKNOWN, LIBRARY "local function get(keys) redis.call('GET', keys[1]) end "
                       "redis.register_function('f', function(keys) get({'x'}) end)"},
