@@ -337,6 +337,7 @@ static void push(struct parser *p, struct value value) {
 }
 
 static struct value nth_value(const struct parser *p, unsigned first, unsigned nth) {
+    KW_ASSERT(p->value_count <= VALUES_MAX);
     if (first + nth < p->value_count) return p->values[first + nth];
     if (first >= p->value_count || !p->values[p->value_count - 1].expands) return nothing;
     return p->values[p->value_count - 1];
