@@ -111,7 +111,7 @@ class Time(ExpiryTest):
 
     def overtake(self, script):
         """Stores a later time in `self.b` before the script gets there, and returns the script's reply."""
-        commands = [("EVAL", self.NOW + script, 1, self.a, self.b)]
+        commands = [self.with_token(self.NOW + script, self.a, self.b)]  # on copies, it would lock that key first
         for _ in range(3):
             self.c.pipeline(commands)
         reply = self.hold_after_commit(commands)
