@@ -20,14 +20,14 @@ build() {
     packages_ensure portable
     debian_architecture=arm64 debian_unpack bookworm-backports "$sysroot" install --download-only libc6-dev libuv1-dev \
         libhiredis-dev libjemalloc-dev libssl-dev libjansson-dev libxxhash-dev liblua5.1-0-dev liblz4-dev libcmocka-dev \
-        libraft-dev/bookworm-backports redis-server
+        libgcc-12-dev libraft-dev/bookworm-backports redis-server
     build_all build-arm64 --toolchain "$PWD/cmake/arm64.cmake" -DCMAKE_SYSROOT="$sysroot" -DKEYWAY_PORTABLE=ON "$@"
 }
 
 preload_aio_shim() {
     local source=tests/tools/aio_shim.c library=$PWD/build-arm64/aio_shim.so
     if [ "$source" -nt "$library" ]; then
-        aarch64-linux-gnu-gcc --sysroot="$sysroot" -D_GNU_SOURCE -O2 -Wall -Wextra -shared -fPIC -o "$library" "$source"
+        clang-22 --target=aarch64-linux-gnu --sysroot="$sysroot" -D_GNU_SOURCE -O2 -Wall -Wextra -shared -fPIC -o "$library" "$source"
     fi
     export QEMU_SET_ENV=LD_PRELOAD=$library
 }

@@ -19,7 +19,7 @@ packages_lint=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev clang-22 clang
 # CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
 packages_package=("${packages_run[@]}" dpkg-dev file liblz4-dev)
 # For arm64, the RPMs and the apt repository.
-packages_portable=("${packages_package[@]}" gcc-aarch64-linux-gnu gpg gpg-agent qemu-user-static rpm)
+packages_portable=("${packages_package[@]}" binutils-aarch64-linux-gnu clang-22 gpg gpg-agent qemu-user-static rpm)
 packages_charts=(python3-pygal)
 packages_docs=(mkdocs mkdocs-material)
 packages_release=("${packages_portable[@]}" ansible-core git podman python3 runc)
