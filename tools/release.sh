@@ -51,7 +51,7 @@ collect() {
 podman=podman
 key=
 untested=false
-image_options=(--file deploy/Containerfile --build-arg PACKAGES=prebuilt)
+image_options=(--file deploy/Containerfile)
 while [ $# -gt 0 ]; do
     case $1 in
         help | -h | --help) usage && exit ;;

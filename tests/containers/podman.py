@@ -79,13 +79,13 @@ def prepare():
 
 
 @functools.cache
-def image(packages="prebuilt", server="redis"):
+def image(server="redis"):
     """Builds the Containerfile with these arguments, and returns the image's name. Skips the test if it cannot."""
     if prepare():
         raise unittest.SkipTest(prepare())
-    name = "localhost/keyway:%s-%s-%s" % (RELEASE, packages, server)
+    name = "localhost/keyway:%s-%s" % (RELEASE, server)
     if not (os.environ.get("KEYWAY_IMAGE_REUSE") and call("image", "exists", name).returncode == 0):
-        arguments = ["--build-arg=" + text for text in ("BASE=" + BASE, "PACKAGES=" + packages, "SERVER=" + server)]
+        arguments = ["--build-arg=" + text for text in ("BASE=" + BASE, "SERVER=" + server)]
         run("build", *BUILD_OPTIONS, *arguments, "-f", os.path.join(harness.REPO, "deploy/Containerfile"), "-t", name, harness.REPO)
         run("image", "prune", "--force")
     return name

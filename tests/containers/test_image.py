@@ -87,11 +87,6 @@ class TestImage(unittest.TestCase):
         podman.run("exec", demo.id, "sh", "-c", "kill -9 $(cat .keyway/local/proxy.pid)")
         self.assertEqual(podman.run("wait", demo.id), "1")
 
-    def test_build_from_source(self):
-        demo = self.check_demo(podman.image("source"))
-        if os.path.isdir(os.path.join(harness.REPO, ".git")):  # the repository of a linked worktree is outside the build context
-            self.assertNotIn("unknown", podman.run("exec", demo.id, "keyway-cli", "--version"))
-
     def test_valkey(self):
         if podman.RELEASE == "bookworm":
             self.skipTest("Debian 12 has no Valkey")
