@@ -84,6 +84,7 @@ struct target {
     const struct name *local; /* NULL unless it is a local variable */
     struct value table;       /* of a field; REDIS for a global, because Keyway's preambles may let it be replaced */
     bool is_replaced;         /* read-only on a server, but a variable or a plain table inside Keyway's wrappers */
+    bool is_call;             /* of any function */
     size_t call;              /* if it is a command's call, its number, counted from 1 */
 };
 
@@ -398,7 +399,7 @@ static bool may_be_refused(struct parser *p, const struct kw_command *cmd, unsig
         struct value option = nth_value(p, first, nth);
         if (option.kind == STRING && kw_arg_is(&option.text, "db")) return true;
     }
-    return kw_starts_with(cmd->name, strlen(cmd->name), "slowlog");
+    return kw_starts_with(cmd->name, strlen(cmd->name), "slowlog") && strcmp(cmd->name, "slowlog|help") != 0;
 }
 
 /* A call that is certainly the script's first has no write before it. A library's callbacks are one level deep. */
@@ -569,6 +570,7 @@ static size_t add_call(struct parser *p) {
 
 static struct value parse_call(struct parser *p, struct value callee, struct target *target) {
     unsigned first = p->value_count;
+    target->is_call = true;
     target->call = callee.kind == CALL ? add_call(p) : 0;
     bool has_parentheses = take(p, "(");
     /* No argument can be inserted into these forms. */
@@ -692,7 +694,10 @@ static void parse_assignment(struct parser *p, unsigned first, unsigned nth, boo
     (void)parse_prefix(p, &target);
     must_fail |= target.is_replaced;
     if (target.call) p->facts->calls[target.call - 1].is_statement = true;
-    if (nth == 0 && !IS_AT(p, ",", "=")) return;
+    if (nth == 0 && !IS_AT(p, ",", "=")) {
+        if (!target.is_call) fail(p); /* the server's syntax error must not quote a wrapper */
+        return;
+    }
     if (++p->depth > DEPTH_MAX) fail(p);
     if (take(p, ",")) {
         parse_assignment(p, first, nth + 1, must_fail);

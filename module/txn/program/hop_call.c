@@ -52,7 +52,8 @@ static bool uses_other_database(const struct kw_server_command *command, struct 
 static bool is_unsupported(struct kw_text name) {
     if (kw_text_is(name, "clusterscan") || kw_text_is(name, "migrate") || kw_text_is(name, "restore-asking"))
         return true;
-    return kw_text_is(name, "pfdebug") || kw_text_is(name, "pfselftest") || kw_text_skip(&name, "slowlog|");
+    if (kw_text_skip(&name, "slowlog|")) return !kw_text_is(name, "help");
+    return kw_text_is(name, "pfdebug") || kw_text_is(name, "pfselftest");
 }
 
 static bool has_internal_key(struct kw_text_list argv, struct kw_step_keys keys) {

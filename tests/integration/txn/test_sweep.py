@@ -30,7 +30,7 @@ NOT_IN_MULTI = {
 UNSUPPORTED_IN_MULTI = re.compile(r"[ps]?(un)?subscribe|client\|(reply|caching|import-source)|monitor|swapdb|restore-asking|migrate|trimslots|clusterscan")
 # Commands that Keyway does not let a script run, apart from those that administer a node. They must fail.
 DENIED_IN_SCRIPTS = re.compile(r"swapdb|restore-asking|migrate|move|trimslots")
-DENIAL = re.compile(rb"-(NOPERM|ERR .*(not allowed|can't run|no permissions|out of range))")
+DENIAL = re.compile(rb"-(NOPERM|ERR .*(not allowed|can't run|no permissions|out of range|not supported through Keyway))")
 # Commands whose replies may differ in any way.
 NOT_COMPARED = {
     r"cluster.*|asking|readonly|readwrite": "a node runs in cluster mode, unlike the plain server",
