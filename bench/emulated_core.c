@@ -184,7 +184,8 @@ static int poll_until(int fd, struct epoll_event *events, int max, int64_t deadl
         int64_t left_us = (deadline_ns - emulated_ns()) / NS_PER_US;
         if (left_us < 0) return 0;
         double left_ms = (double)left_us / 1000 * (double)period_at(real_ns(CLOCK_MONOTONIC))->slowdown;
-        int ready = kernel_poll(fd, events, max, left_ms < IDLE_SLICE_MS ? (int64_t)left_ms + 1 : IDLE_SLICE_MS, mask);
+        int ready =
+            kernel_poll(fd, events, max, left_ms < (double)IDLE_SLICE_MS ? (int64_t)left_ms + 1 : IDLE_SLICE_MS, mask);
         if (ready != 0) return ready;
     }
 }

@@ -8,6 +8,8 @@ target_compile_definitions(kw_flags INTERFACE _GNU_SOURCE)
 target_compile_options(kw_flags INTERFACE
   -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes -Wpointer-arith -Wvla
   -fno-omit-frame-pointer -fno-strict-aliasing)
+# The sources define their integer constants as unnamed enums.
+target_compile_options(kw_flags INTERFACE $<$<C_COMPILER_ID:Clang>:-Wno-enum-float-conversion>)
 if(KEYWAY_WERROR)
   target_compile_options(kw_flags INTERFACE -Werror)
 endif()
