@@ -21,7 +21,7 @@ from samples import Section
 
 HERE = Path(__file__).parent
 CONNECTING, FRAMEWORKS = "develop/connecting.md", "develop/frameworks.md"
-FUNCTIONS, LOCKS = "develop/functions.md", "develop/locks.md"
+FUNCTIONS, LOCKS, SCRIPTS = "develop/functions.md", "develop/locks.md", "develop/scripts.md"
 CLIENTS = ("redis-py", "ioredis", "node-redis", "Ruby", "PHP")
 CACHES = {"Django": [sys.executable, str(HERE / "django_app.py")], "Laravel": ["php", str(HERE / "laravel_app.php")]}
 TESTED = {
@@ -29,6 +29,7 @@ TESTED = {
     FRAMEWORKS: {*CACHES, "BullMQ", "Sidekiq", "Celery", "Bun"},
     FUNCTIONS: {"Python", "Node.js", "PHP"},
     LOCKS: {"Python", "Node.js", "From an application", "The Python class", "The Node.js class"},
+    SCRIPTS: {"Variables of a library"},
     "develop/leaderboards.md": {"Name the keys", "Record a score", "List the top users", "Look up a rank"},  # test_leaderboards.py
 }
 
@@ -126,6 +127,10 @@ class Functions(ProxyTest):
 
     def test_node(self):
         self.assertEqual(self.output("Node.js"), "run 30000\n")
+
+    def test_library_with_state_is_rejected(self):
+        (library,) = docs.blocks(SCRIPTS, "lua", "Variables of a library")
+        self.assertIn("'last'", self.client()("FUNCTION", "LOAD", library.text).text)
 
     def test_php(self):
         self.client().ok("FCALL", "kw_board_set", 1, "board:march", "bob", 40)
