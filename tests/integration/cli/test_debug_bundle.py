@@ -65,7 +65,7 @@ class Healthy(Bundle):
 
         meta, proxy, node = ("%s-127.0.0.1_%d/" % (kind, p.port) for kind, p in (("meta", self.meta.nodes[0]), ("proxy", self.proxy), ("node", self.cluster.nodes[0])))
         for directory in (proxy, node):
-            self.assertIn("EVAL", [entry["command"][:4] for entry in json.loads(files[directory + "slowlog.json"])])
+            self.assertIn("EVAL", [entry["command"][:4].upper() for entry in json.loads(files[directory + "slowlog.json"])])
         for directory in (meta, proxy):
             self.assertIn("# TYPE keyway_", files[directory + "metrics.txt"])
             self.assertRegex(files[directory + "log.txt"], "Ready to accept connections|is listening on")
