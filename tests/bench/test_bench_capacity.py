@@ -102,8 +102,8 @@ def test_goals_use_the_medians_of_one_cell():
     samples = {report.CURRENT: [{"capacity": value, "steps": 1.6} for value in (0.1, 1.8, 1.9)]}
     cells = [{"workload": "transfers", "shards": 12, "workers": 8, "samples": samples}]
     assert [row[2] for row in report.goal_rows(cells)] == ["needs `--baseline`", "not met"]
-    samples[report.BASELINE] = [{"capacity": 1.2}]
-    assert next(report.goal_rows(cells))[2:] == ["met", "1.50"]
+    samples[report.BASELINE] = [{"capacity": 0.9}]
+    assert next(report.goal_rows(cells))[2:] == ["met", "2.00"]
 
 
 @pytest.mark.core

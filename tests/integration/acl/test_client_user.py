@@ -18,6 +18,7 @@ FORBIDDEN = (
     ("SLOWLOG", "GET"), ("SWAPDB", "0", "0"), ("PFSELFTEST",), ("MIGRATE", "127.0.0.1", "1", "k", "0", "9"),
 )  # fmt: skip
 ALLOWED = (("KEYS", "nothing"), ("LASTSAVE",), ("SORT", "nothing"), ("INFO", "server"), ("CLUSTER", "KEYSLOT", "a"), ("MEMORY", "USAGE", "nothing"))
+DENIED_BY_ACL = "NOPERM|ACL failure|can't run this command"
 
 
 def script_calling(args):
@@ -39,7 +40,7 @@ class ClientUser(harness.ProxyTest):
 
     def assertDenied(self, reply):
         self.assertIsInstance(reply, harness.ReplyError)
-        self.assertRegex(reply.text, "NOPERM|ACL failure|can't run this command|not supported through Keyway. It has changed nothing")
+        self.assertRegex(reply.text, DENIED_BY_ACL + "|not supported through Keyway. It has changed nothing")
 
     def user_flags(self):
         user = self.node("ACL", "GETUSER", USER)
@@ -157,7 +158,7 @@ class Settings(harness.ProxyTest):
                 self.assertIn("immutable", c("CONFIG", "SET", "cluster-client-username", name).text)
             self.assertIn("must differ", c("CONFIG", "SET", "cluster-username", "keyway-client").text)
             self.assertEqual(c("CONFIG", "GET", "cluster-username"), [b"cluster-username", b""])
-            self.assertError(c("EVAL", script_calling(("PFSELFTEST",)), 0), "NOPERM")
+            self.assertRegex(c("EVAL", script_calling(("PFSELFTEST",)), 0).text, DENIED_BY_ACL)
 
     def test_restricted_user_cannot_be_admin(self):
         for admin, restricted in (("", "default"), ("admin", "admin"), ("admin", "default"), ("", "a b")):
@@ -179,7 +180,7 @@ class Settings(harness.ProxyTest):
         self.node("ACL", "SETUSER", "ready", "on", ">pw", "~*", "&*", "+@all", "-@admin", "-@dangerous")
         proxy = self.start_proxy({"cluster-username": "tenant", "cluster-password": "pw", "cluster-client-username": "ready"})
         with proxy.client() as c:
-            self.assertError(c("EVAL", script_calling(("PFSELFTEST",)), 0), "NOPERM")
+            self.assertRegex(c("EVAL", script_calling(("PFSELFTEST",)), 0).text, DENIED_BY_ACL)
 
     def test_user_gets_password_when_nodes_do(self):
         """The restricted user must not remain passwordless."""

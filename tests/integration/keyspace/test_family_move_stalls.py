@@ -157,8 +157,10 @@ class UnevenSwitch(MovesTest):
         frozen("KW.MOVE", "SET", 2**52, 1, "frozen", bytes([0, 3, 1, 5]) + b"app:", "", "", "")
         self.assertIn("keyway_families_paused", frozen.info("keyway"))
         frozen("CONFIG", "RESETSTAT")
-        call = harness.Worker(self.c, "EVAL", script, 1, home, renamed, remote)
+        # After WATCH, the script hops to that node. Otherwise, it would run on a copy of the remote key.
+        commands = [("WATCH", home), ("MULTI",), ("EVAL", script, 1, home, renamed, remote), ("EXEC",)]
+        call = harness.Worker(self.c.pipeline, commands)
         wait_until(lambda: frozen.calls("evalsha") > frozen.error_count("NOSCRIPT"), 30, "the script to reach the frozen node")
         frozen("KW.MOVE", "SET", 2**52, 2, "settled", "", "", "", "")
-        self.assertEqual(call.finish(), [1, 1])
+        self.assertEqual(call.finish()[-1], [[1, 1]])
         self.assertEqual(self.c("MGET", renamed, remote), [b"1", b"1"])

@@ -250,12 +250,14 @@ class Moves(MovesTest):
             self.assertEqual(c.read_n(text.count(";") + 1)[-len(wanted) :], wanted, text)
 
     def test_client_continues_after_the_proxy_rejects_a_replayed_command(self):
-        """The node decides about an unknown script only while there are no families."""
+        """The function is deleted while its call waits."""
+        self.c.ok("FUNCTION", "LOAD", "#!lua name=gone\nredis.register_function('gone', function(keys) return redis.call('INCR', keys[1]) end)")
         with self.locked("other") as wait_retries:
-            self.c.cmd("EVALSHA", "f" * 40, 1, "other")
+            self.c.cmd("FCALL", "gone", 1, "other")
             wait_retries()
+            self.connect(1).ok("FUNCTION", "DELETE", "gone")
             self.connect(1).ok(*SET)
-            self.assertEqual(self.c.read().code, "NOSCRIPT")
+            self.assertEqual(self.c.read().text, "ERR Function not found")
         self.assertEqual(self.c("PING"), b"PONG")
 
     def test_streamed_value_does_not_overtake_a_replayed_command(self):

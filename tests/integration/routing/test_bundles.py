@@ -170,6 +170,7 @@ class Interruptions(BundleTest):
         jobs = [b"job%d" % job for job in range(JOBS)]
         for call in self.calls(APPEND):
             c = self.enterContext(self.start_proxy(self.DIRECTIVES).client())
+            c.ok("SCRIPT", "LOAD", APPEND)
             self.assertNoErrors(c.pipeline([(*call, "warm-up")] * 10 + [("DEL", QUEUE)]))
             errors = self.node.info("stats")["total_error_replies"]
             self.relay.actions = [(b"job2\r\n", begin)] + ([(b"job%d\r\n" % ends_after, end)] if ends_after else [])

@@ -76,13 +76,19 @@ class ConnectionState(harness.ProxyTest):
 
         self.check(transaction)
 
+    def assertRan(self, reply, change):
+        if change[0] == "SELECT":
+            self.assertError(reply, "ERR The script uses another database")
+        else:
+            self.assertEqual(reply, 1)
+
     def test_script_cannot_change_state(self):
         text = "redis.pcall(unpack(ARGV)) return 1"
-        self.check(lambda c, change: self.assertEqual(c("EVAL", text, 0, *change), 1))
+        self.check(lambda c, change: self.assertRan(c("EVAL", text, 0, *change), change))
 
     def test_function_cannot_change_state(self):
         self.client().ok("FUNCTION", "LOAD", "#!lua name=t\nredis.register_function('t', function(k, a) redis.pcall(unpack(a)) return 1 end)")
-        self.check(lambda c, change: self.assertEqual(c("FCALL", "t", 0, *change), 1))
+        self.check(lambda c, change: self.assertRan(c("FCALL", "t", 0, *change), change))
 
     def test_select(self):
         """SELECT has the same reply inside a transaction as outside."""
