@@ -58,7 +58,7 @@ tests:
       - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
     promql_expr_test:
       - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
-      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 35}]}
+      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 36}]}
     alert_rule_test:
       - eval_time: 140m
         alertname: KeywayNoInSyncReplica

@@ -250,14 +250,11 @@ class Moves(MovesTest):
             self.assertEqual(c.read_n(text.count(";") + 1)[-len(wanted) :], wanted, text)
 
     def test_client_continues_after_the_proxy_rejects_a_replayed_command(self):
-        """The function is deleted while its call waits."""
-        self.c.ok("FUNCTION", "LOAD", "#!lua name=gone\nredis.register_function('gone', function(keys) return redis.call('INCR', keys[1]) end)")
         with self.locked("other") as wait_retries:
-            self.c.cmd("FCALL", "gone", 1, "other")
+            self.c.send(harness.encode("INCR", "other") + harness.encode("INCR", "app:4:a"))
             wait_retries()
-            self.connect(1).ok("FUNCTION", "DELETE", "gone")
-            self.connect(1).ok(*SET)
-            self.assertEqual(self.c.read().text, "ERR Function not found")
+            self.connect(1).ok(*SET, "tag", "required")
+        self.assertEqual((self.c.read(), self.c.read().code), (1, "NOTAG"))
         self.assertEqual(self.c("PING"), b"PONG")
 
     def test_streamed_value_does_not_overtake_a_replayed_command(self):

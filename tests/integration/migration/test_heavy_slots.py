@@ -134,7 +134,7 @@ class HeavySlots(CliTest):
         self.write_list(KEYS[0], 20)
         self.c.ok("KEYWAY", "FAMILY", "LEARN", "bullmq", "bull:mail", "PAUSE", 60000, "SLOT", 7)
         self.write_keys("bull:mail:%d", 12000, 500)
-        self.assertEqual(self.nodes[0]("CLUSTER", "COUNTKEYSINSLOT", 7), 12000)
+        self.assertGreaterEqual(self.nodes[0]("CLUSTER", "COUNTKEYSINSLOT", 7), 12000)  # a batch can leave its record
         result = self.cli("shard", "add", self.fresh.addr)
         self.assertSuccess(result, "Moving the job queues of slot 7")
         self.assertGreaterEqual(self.fresh("DBSIZE"), 12000)

@@ -305,12 +305,21 @@ class Commands(ComparisonTest):
         self.addCleanup(self.c, "ACL", "DELUSER", "strict")
         tracker = self.client()
         self.assertNoErrors(tracker.pipeline([("HELLO", 3, "AUTH", "strict", "pw"), ("CLIENT", "TRACKING", "ON")]))
+
+        def is_cached():
+            """A read of keys that have just changed runs again in a batch, and is invalidated at once."""
+            take_invalidations(tracker, self.c)
+            received = tracker.pipeline([("MGET", "a", "b", "c"), ("EXISTS", "a", "b"), ("PING",)])
+            while received[-1] != b"PONG":
+                received.append(tracker.read())
+            self.assertEqual([reply for reply in received if not isinstance(reply, harness.Push)], [[b"1", b"2", None], 2, b"PONG"])
+            return len(received) == 3 and take_invalidations(tracker, self.c) == set()
+
         for _ in range(2):
             self.c.ok("MSET", "a", 1, "b", 2)
-            take_invalidations(tracker, self.c)
-            self.assertEqual(tracker.pipeline([("MGET", "a", "b", "c"), ("EXISTS", "a", "b"), ("PING",)]), [[b"1", b"2", None], 2, b"PONG"])
-            self.assertEqual(take_invalidations(tracker, self.c), set())
+            harness.wait_until(is_cached, 10, "a read that is not invalidated")
             self.c.ok("MSET", "b", 3, "c", 3)
+            self.c.ok("MGET", "b", "c")  # the reply to a batch precedes its writes, which a read waits for
             self.assertEqual(take_invalidations(tracker, self.c), {b"b", b"c"})
             self.c.ok("DEL", "c")
 

@@ -290,5 +290,6 @@ class MergedWaiters(FaultTest):
         self.assertEqual(node("EVAL", "return 1", 1, self.key(HOME)), 1)
 
     def test_workers_that_have_been_served_do_not_prevent_merging(self):
+        self.c.ok("KEYWAY", "CONSISTENCY", "per-slot")  # otherwise, these transactions join a queued batch instead
         self.assertEqual(self.deliver(as_multi, CAPPED_LIST, POP), 0)
         self.assertEqual(self.push(as_multi, CAPPED_LIST), len(JOBS))
