@@ -181,7 +181,8 @@ class Random(random_transactions.Comparison, LearningTest):
     def compare_invalidations(self, may_flush):
         """
         A move invalidates its keys, and None stands for all keys. It also invalidates a missing key of the queue if
-        that is being watched, and cross-slot reads watch their keys.
+        that is being watched, and cross-slot reads watch their keys. An undone script can invalidate an existing key
+        that it does not change.
         """
         for pair, prefixes, invalidated in zip(self.trackers, PREFIXES, self.invalidated):
             got, want = (take_invalidations(*connections) for connections in pair)
@@ -190,7 +191,7 @@ class Random(random_transactions.Comparison, LearningTest):
                 may_be_watched = {key for key in got - {None} if key.startswith(prefixes) and MOVABLE.fullmatch(key)}
                 self.assertEqual(got - invalidated - may_be_watched - {None}, set(), "seed %d" % harness.SEED)
             else:
-                self.assertEqual(got, want)
+                self.assertEqual((want - got, got - invalidated), (set(), set()), "seed %d" % harness.SEED)
 
     def compare_data(self):
         c, _, plain = self.connections[0]
