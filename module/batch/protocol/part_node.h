@@ -152,7 +152,7 @@ struct kw_part_node {
     LIST_HEAD(, kw_queued_part) evicted;
     bool is_primary;
     bool is_rebuilding; /* it is, and has inherited keys that it has not read, so any key may be locked */
-    bool is_outdated;   /* a term has started while a part was running */
+    bool is_outdated;   /* a term has started while a part or a script was running */
 
     /* part_queue.c */
     struct kw_part_scope *scopes; /* owned; a hash table with linear probing */

@@ -233,6 +233,11 @@ static void inherit(struct kw_part_node *node, struct kw_queued_part *part) {
     node->is_rebuilding = node->is_primary;
 }
 
+void kw_part_store_defer_new_term(struct kw_part_node *node, bool is_primary) {
+    node->is_primary = is_primary;
+    node->is_outdated = true;
+}
+
 void kw_part_store_on_new_term(struct kw_part_node *node, bool is_primary) {
     node->is_primary = is_primary;
     node->is_outdated = node->running != NULL;
@@ -305,6 +310,7 @@ static void read_part(struct kw_part_node *node, struct kw_queued_part *part) {
 
 void kw_part_store_refresh(struct kw_part_node *node) {
     KW_MODULE_ASSERT(!node->running);
+    if (node->is_outdated) kw_part_store_on_new_term(node, node->is_primary);
     node->is_rebuilding = false;
     visit_list(node, &node->unread, read_part);
     while (!LIST_EMPTY(&node->evicted) && node->server->is_available(true))

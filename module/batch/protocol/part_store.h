@@ -35,6 +35,11 @@ void kw_part_store_on_removal(struct kw_part_node *node, struct kw_text key);
 void kw_part_store_on_flush(struct kw_part_node *node);
 /* Call it when the role changes, and when data is loaded. */
 void kw_part_store_on_new_term(struct kw_part_node *node, bool is_primary);
+/*
+ * Call this instead while a script runs. Its next call would otherwise find that any key may be locked, and fail after
+ * its earlier writes. No data is loaded or replicated during a script, so the locks stay correct until it has ended.
+ */
+void kw_part_store_defer_new_term(struct kw_part_node *node, bool is_primary);
 
 /* ---- These use keys, so call them only on a primary, between commands. */
 
@@ -42,7 +47,7 @@ void kw_part_store_on_new_term(struct kw_part_node *node, bool is_primary);
 void kw_part_store_on_eviction(struct kw_part_node *node, struct kw_text key);
 
 static inline bool kw_part_store_needs_refresh(const struct kw_part_node *node) {
-    return node->is_rebuilding || !TAILQ_EMPTY(&node->unread) || !LIST_EMPTY(&node->evicted);
+    return node->is_outdated || node->is_rebuilding || !TAILQ_EMPTY(&node->unread) || !LIST_EMPTY(&node->evicted);
 }
 
 /* Reads the keys that the node has inherited or imported, and restores the evicted ones. */

@@ -493,6 +493,7 @@ int kw_part_server_age_command(rm_context *context, rm_string **argv, int argc) 
 
 void kw_part_server_on_loop(rm_context *context) {
     kw_part_server_may_have_woken = false;
+    if (node->is_outdated && !kw_context_is_in_script()) kw_part_store_on_new_term(node, node->is_primary);
     if (!kw_part_store_needs_refresh(node) || kw_context_is_replica() || !begin(context)) return;
     if (kw_server_catalog_load()) kw_part_store_refresh(node);
     end();
@@ -526,6 +527,9 @@ void kw_part_server_on_flush(void) {
 }
 
 void kw_part_server_on_new_term(void) {
-    kw_part_store_on_new_term(node, !kw_context_is_replica());
+    if (kw_context_is_in_script())
+        kw_part_store_defer_new_term(node, !kw_context_is_replica());
+    else
+        kw_part_store_on_new_term(node, !kw_context_is_replica());
     kw_key_ages_reset_all();
 }

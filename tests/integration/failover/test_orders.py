@@ -13,6 +13,7 @@ import time
 import pytest
 
 import harness
+import module_parts
 import stale_claims
 from harness import ReplyError, wait_until
 from meta_harness import FROZEN_IS_LOST, SECRET, MetaCluster, pairs
@@ -534,6 +535,13 @@ class Claims(Base):
         successor = self.kill_primary()
         self.service.kill()  # it could evict the frozen replica before the lease expires
         self.claim_during_script(successor, lease="expired")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_claim_does_not_tear_a_script_on_a_node_with_the_tombstone_of_a_batch(self):
+        successor = self.kill_primary()
+        self.assertEqual(successor(*module_parts.Part(("SET", self.key, 1)).step(module_parts.ABORT)), b"X")
+        self.claim_during_script(successor)
 
     def test_a_claim_does_not_tear_a_script_right_after_a_new_epoch(self):
         self.claim_during_script(self.kill_primary(), ("CLUSTER", "BUMPEPOCH"))
