@@ -1,7 +1,8 @@
 /*
  * In each round of a scan, every node gets one pipeline: the queries for the keys of its last page, and the SCAN for
  * the next. Replies are read node by node while the other nodes work. Losing a node stops only that node's scan. After
- * BUSY, the rest of the page is sent again once the script has finished.
+ * BUSY, the rest of the page is sent again once the script has finished. Locked keys are queried again after their
+ * page.
  *
  * INFO at both ends of the pipeline measures its CPU time. The elapsed time would also count the network, this process
  * and the wait for a CPU, so a scan would sleep the longest where it is already slow.
@@ -16,6 +17,7 @@
 #include "base/clock.h"
 #include "base/resp/command.h"
 #include "cli/connect/link.h"
+#include "cli/connect/locked_key.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
 #include "cluster/nodes/server_module.h"
@@ -29,9 +31,11 @@ struct scanner {
     redisReply *page;              /* owned; the last SCAN reply, or NULL before the first */
     char cursor[24];
     unsigned long long seen;
-    uint64_t cpu_us; /* what the node spent on this round, or UINT64_MAX if unknown */
-    size_t next;     /* the first key of `page` that has no result yet */
-    bool busy;       /* a reply of this round was BUSY */
+    uint64_t cpu_us;           /* what the node spent on this round, or UINT64_MAX if unknown */
+    size_t next;               /* the first key of `page` that has no result yet */
+    const redisReply **locked; /* owned array; the keys of `page` that transactions had locked */
+    size_t locked_count;
+    bool busy; /* a reply of this round was BUSY */
     bool done;
 };
 
@@ -69,20 +73,48 @@ static uint64_t receive_cpu_us(struct kw_cli_pool_node *node) {
     return (uint64_t)(seconds * 1e6);
 }
 
+static void deliver(struct scanner *scanner, const struct kw_cli_key_scan *scan, const redisReply *name,
+                    redisReply *const *replies) {
+    if (scan->max_keys != 0 && scanner->seen >= scan->max_keys) return;
+    scan->on_key(scan->ctx, &(struct kw_cli_key){.node = scanner->index, .name = name, .replies = replies});
+    scanner->seen++;
+}
+
+static void query_locked_keys(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
+    struct kw_cli_pool_node *node = scanner->node;
+    for (size_t i = 0; i < scanner->locked_count; i++) {
+        const redisReply *name = scanner->locked[i];
+        redisReply *replies[KW_CLI_KEY_SCAN_QUERIES_MAX] = {0};
+        bool complete = true;
+        for (unsigned q = 0; q < scan->query_count && complete; q++) {
+            replies[q] = kw_cli_node_pool_query_key(node, scan->queries[q], (struct kw_arg){name->str, name->len});
+            complete = replies[q] != NULL;
+        }
+        if (complete) deliver(scanner, scan, name, replies);
+        for (unsigned q = 0; q < scan->query_count; q++) freeReplyObject(replies[q]);
+    }
+    kw_free((void *)scanner->locked);
+    scanner->locked = NULL;
+    scanner->locked_count = 0;
+}
+
 static bool receive_key(struct scanner *scanner, const struct kw_cli_key_scan *scan, const redisReply *name) {
     redisReply *replies[KW_CLI_KEY_SCAN_QUERIES_MAX] = {0};
-    bool complete = true;
+    bool complete = true, is_locked = false;
     for (unsigned q = 0; q < scan->query_count && complete; q++) {
         replies[q] = kw_cli_node_pool_reply(scanner->node);
         complete = replies[q] != NULL;
         scanner->busy |= complete && kw_redis_reply_is_error(replies[q], "BUSY ");
+        is_locked |= kw_cli_locked_key_is_rejection(replies[q]);
     }
     scanner->next += !scanner->busy;
-    struct kw_cli_key key = {.node = scanner->index, .name = name, .replies = replies};
-    if (complete && !scanner->busy && !kw_module_is_record(name->str, name->len) &&
-        (scan->max_keys == 0 || scanner->seen < scan->max_keys)) {
-        scan->on_key(scan->ctx, &key);
-        scanner->seen++;
+    bool is_wanted = complete && !scanner->busy && !kw_module_is_record(name->str, name->len);
+    if (is_wanted && is_locked) {
+        scanner->locked = (const redisReply **)kw_realloc((void *)scanner->locked,
+                                                          (scanner->locked_count + 1) * sizeof(redisReply *));
+        scanner->locked[scanner->locked_count++] = name;
+    } else if (is_wanted) {
+        deliver(scanner, scan, name, replies);
     }
     for (unsigned q = 0; q < scan->query_count; q++) freeReplyObject(replies[q]);
     return complete;
@@ -108,6 +140,7 @@ static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *
     redisReply *page = complete && more ? kw_cli_node_pool_reply(scanner->node) : NULL;
     uint64_t after_us = receive_cpu_us(scanner->node);
     scanner->cpu_us = before_us > 0 && after_us > 0 ? after_us - before_us : UINT64_MAX;
+    query_locked_keys(scanner, scan);
     if (scanner->busy || kw_redis_reply_is_error(page, "BUSY ")) {
         freeReplyObject(page);
         page = wait_for_script(scanner->node, scan->limit_ms > 0 ? 0 : BUSY_WAIT_MS);

@@ -14,7 +14,7 @@ enum { KW_CLI_KEY_SCAN_QUERIES_MAX = 3 };
 struct kw_cli_key {
     unsigned node; /* index in the node pool */
     const redisReply *name;
-    redisReply *const *replies; /* the key may have been deleted since SCAN returned it */
+    redisReply *const *replies; /* the key may have been deleted since SCAN; an error means unknown */
 };
 
 struct kw_cli_key_scan {

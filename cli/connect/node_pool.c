@@ -14,6 +14,7 @@
 #include "cli/connect/cluster.h"
 #include "cli/connect/info.h"
 #include "cli/connect/link.h"
+#include "cli/connect/locked_key.h"
 #include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/families.h"
@@ -88,6 +89,12 @@ redisReply *kw_cli_node_pool_command_argv(struct kw_cli_pool_node *node, int arg
     char *frame;
     long long len = redisFormatCommandArgv(&frame, argc, argv, NULL);
     return call(node, frame, len);
+}
+
+redisReply *kw_cli_node_pool_query_key(struct kw_cli_pool_node *node, const char *query, struct kw_arg key) {
+    redisReply *reply = kw_cli_locked_key_query(node->link, &node->stays_locked, query, key);
+    if (reply == NULL && node->link != NULL) disconnect(node, kw_cli_link_failure(node->link));
+    return reply;
 }
 
 static void node_connect(struct kw_cli_pool_node *node, const struct kw_cli_login *login) {

@@ -7,6 +7,7 @@
 
 #include <hiredis/hiredis.h>
 
+#include "base/arg.h"
 #include "base/str.h"
 #include "cli/connect/credentials.h"
 #include "cli/connect/meta.h"
@@ -18,6 +19,7 @@ struct kw_cli_pool_node {
     redisContext *link;              /* owned; NULL if the node is unreachable */
     bool stands_in;                  /* a replica that is scanned instead of its primary */
     bool stays_busy;                 /* a script has outlasted one wait, so later commands do not wait for it */
+    bool stays_locked;               /* see locked_key.h */
     bool rejects_scan;
     char error[128]; /* why `link` is NULL, or the reply to that SCAN */
 };
@@ -58,6 +60,8 @@ redisReply *kw_cli_node_pool_command(struct kw_cli_pool_node *node, const char *
 
 /* Does the same for a command that is an array of strings. */
 redisReply *kw_cli_node_pool_command_argv(struct kw_cli_pool_node *node, int argc, const char **argv);
+/* The same for a query that must wait while the key is locked, as in kw_cli_locked_key_query. */
+redisReply *kw_cli_node_pool_query_key(struct kw_cli_pool_node *node, const char *query, struct kw_arg key);
 
 /* Returns the key families that the metadata service has stored, or "". The text is valid until its next call. */
 const char *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool);

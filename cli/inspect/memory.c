@@ -27,6 +27,7 @@
 #include "cluster/slot.h"
 
 #define MEASURE_AGAIN "MEMORY USAGE %b SAMPLES 20000"
+#define MEASURE_ALONE "MEMORY USAGE %.*s SAMPLES 20000"
 
 enum { TOP_MAX = 200, SHOWN_BYTES = 60, DEFAULT_TOP = 10, NOTICE_KEYS = 100000 };
 enum { SHARE_PERCENT = 25 };    /* of each node's time */
@@ -146,9 +147,8 @@ static size_t measure_batch(struct scan *scan, struct key *keys, size_t count) {
     }
     for (struct key *key = keys; key < end; key++) store_size(key, kw_cli_node_pool_reply(node));
     for (struct key *key = keys; key < end; key++) {
-        /* A single command waits for a script that has made the node reply BUSY. */
-        if (!key->is_measured)
-            store_size(key, kw_cli_node_pool_command(node, MEASURE_AGAIN, name_of(key).data, key->name.len));
+        /* A single command waits for a lock, and for a script that has made the node reply BUSY. */
+        if (!key->is_measured) store_size(key, kw_cli_node_pool_query_key(node, MEASURE_ALONE, name_of(key)));
         scan->memory->is_partial |= !key->is_measured;
         count_key(scan, name_of(key), key->node, key->bytes);
         kw_str_deinit(&key->name);
@@ -368,7 +368,8 @@ static int run(struct kw_cli_context *cli) {
     kw_str_printf(&out, "\nMeasured %llu key%s.\n", memory.keys, KW_CLI_PLURAL(memory.keys));
     kw_cli_command_print_result(&out, kw_cli_json_add(to_json(&memory, top), "{so}", "nodes", nodes));
     if (memory.is_partial)
-        kw_report_error("Some keys were not measured, because the scan stopped early or a node rejected MEMORY USAGE.");
+        kw_report_error("Some keys were not measured, because the scan stopped early or a node rejected MEMORY USAGE. "
+                        "The largest keys may be missing. Run `keyway-cli doctor`, and try again.");
     else if (cli->pool.meta != NULL)
         publish(&memory, cli->pool.meta);
     kw_cli_memory_deinit(&memory);

@@ -155,7 +155,7 @@ static void append_largest_key(struct kw_str *out, struct kw_cli_node_pool *pool
     long long largest_bytes = 0;
     KW_REDIS_REPLY_FOREACH (key, keys) {
         redisReply *usage =
-            kw_cli_node_pool_command(&pool->nodes[owner], "MEMORY USAGE %b", key->str, (size_t)key->len);
+            kw_cli_node_pool_query_key(&pool->nodes[owner], "MEMORY USAGE %.*s", (struct kw_arg){key->str, key->len});
         long long bytes = kw_redis_reply_int(usage, 0);
         freeReplyObject(usage);
         if (bytes <= largest_bytes) continue;

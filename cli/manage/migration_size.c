@@ -11,6 +11,7 @@
 #include "base/alloc.h"
 #include "cli/command/command.h"
 #include "cli/connect/link.h"
+#include "cli/connect/locked_key.h"
 #include "cli/connect/naming.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
@@ -40,8 +41,10 @@ enum {
 struct sample {
     unsigned slot;
     redisReply *count, *keys; /* owned; NULL after a connection error */
-    uint64_t *bytes;          /* owned; of each key */
+    uint64_t *bytes;          /* owned; of each key, or LOCKED_KEY */
 };
+
+static constexpr uint64_t LOCKED_KEY = UINT64_MAX;
 
 static void add_large_key(struct kw_cli_migration_size *size, const redisReply *key, unsigned slot, uint64_t bytes) {
     struct kw_cli_large_key *list = size->large_keys;
@@ -56,18 +59,30 @@ static void add_large_key(struct kw_cli_migration_size *size, const redisReply *
     kw_str_deinit(&name);
 }
 
+/* A key that has just migrated no longer counts here. After any other error, its size is unknown. */
+static bool is_rejection(const redisReply *reply) {
+    if (kw_redis_reply_is_error(reply, "MOVED ") || kw_redis_reply_is_error(reply, "ASK ")) return false;
+    return kw_redis_reply_is(reply, REDIS_REPLY_ERROR);
+}
+
+static redisReply *query_key(struct kw_cli_migration_size *size, redisContext *link, const char *query,
+                             const redisReply *key) {
+    return kw_cli_locked_key_query(link, &size->stays_locked, query, (struct kw_arg){key->str, key->len});
+}
+
 /*
  * Follows kw_part_value_type_of() in module/parts/value.c. A key that was just deleted delays no client. For a type
  * that the target rebuilds with commands, sets `commands_ms` to the time that this takes, and otherwise to 0.
  */
-static bool is_divisible(redisContext *link, const redisReply *key, uint64_t bytes, uint64_t *commands_ms) {
+static bool is_divisible(struct kw_cli_migration_size *size, redisContext *link, const redisReply *key, uint64_t bytes,
+                         uint64_t *commands_ms) {
     static const char *const types[] = {"none", "string", "list", "set", "zset", "hash"};
-    redisReply *type = kw_cli_link_command(link, "TYPE %b", key->str, (size_t)key->len);
+    redisReply *type = query_key(size, link, "TYPE %.*s", key);
     bool divisible = false;
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) divisible |= kw_redis_reply_text_is(type, types[i]);
     *commands_ms = kw_redis_reply_text_is(type, "set") ? bytes / KW_MIGRATION_BYTES_PER_MS : 0;
     if (kw_redis_reply_text_is(type, "stream")) {
-        redisReply *info = kw_cli_link_command(link, "XINFO STREAM %b", key->str, (size_t)key->len);
+        redisReply *info = query_key(size, link, "XINFO STREAM %.*s", key);
         divisible = kw_redis_reply_map_int(info, "iids-tracked", 0) == 0;
         *commands_ms =
             bytes / KW_MIGRATION_BYTES_PER_MS + (uint64_t)kw_redis_reply_map_int(info, "length", 0) / ENTRIES_PER_MS;
@@ -92,7 +107,7 @@ static void predict_delays(struct kw_cli_migration_size *size, const struct kw_c
         uint64_t commands_ms;
         learned += kw_family_patterns_has_learned_prefix((struct kw_arg){key->str, key->len});
         if (bytes <= source->large_key_bytes) continue;
-        if (is_divisible(link, key, bytes, &commands_ms)) {
+        if (is_divisible(size, link, key, bytes, &commands_ms)) {
             divisible_bytes += bytes;
             if (strcmp(source->method, "parts") != 0) open_copy_ms += commands_ms;
         } else if (bytes > slot->whole_bytes) {
@@ -111,23 +126,45 @@ static void predict_delays(struct kw_cli_migration_size *size, const struct kw_c
     slot->has_queue = slot->open_ms >= QUEUE_MS && learned > kw_redis_reply_len(sample->keys) / 2;
 }
 
-/* Other errors concern only one key, such as one that has just migrated. */
-static bool is_rejection(const redisReply *reply) {
-    return kw_redis_reply_is_error(reply, "NOPERM ") || kw_redis_reply_is_error(reply, "BUSY ");
+/* Frees the reply. */
+static uint64_t take_size(struct kw_cli_migration_size *size, redisReply *reply) {
+    uint64_t bytes = (uint64_t)kw_redis_reply_int(reply, 0);
+    size->rejections += is_rejection(reply);
+    freeReplyObject(reply);
+    return bytes;
 }
 
-/* Reads the sizes of a slot's sample. Its large keys say nothing about the keys that were not sampled. */
 static void read_sizes(struct kw_cli_migration_size *size, redisContext *link, struct sample *sample) {
-    KW_ASSERT(sample->slot < KW_SLOT_COUNT);
-    struct kw_cli_slot_size *slot = &size->slots[sample->slot];
-    uint64_t small_bytes = 0, small = 0;
     size_t count = kw_redis_reply_len(sample->keys);
     sample->bytes = kw_calloc(count + 1, sizeof(*sample->bytes));
     for (size_t i = 0; i < count; i++) {
         redisReply *reply = kw_cli_link_reply(link);
-        uint64_t bytes = sample->bytes[i] = (uint64_t)kw_redis_reply_int(reply, 0);
-        size->rejections += is_rejection(reply);
-        freeReplyObject(reply);
+        if (kw_cli_locked_key_is_rejection(reply)) {
+            sample->bytes[i] = LOCKED_KEY;
+            freeReplyObject(reply);
+        } else {
+            sample->bytes[i] = take_size(size, reply);
+        }
+    }
+}
+
+/* The link must have no pending replies. */
+static void measure_locked_keys(struct kw_cli_migration_size *size, redisContext *link, struct sample *sample) {
+    for (size_t i = 0; i < kw_redis_reply_len(sample->keys); i++) {
+        if (sample->bytes[i] != LOCKED_KEY) continue;
+        sample->bytes[i] =
+            take_size(size, query_key(size, link, "MEMORY USAGE %.*s SAMPLES 32", kw_redis_reply_at(sample->keys, i)));
+    }
+}
+
+/* Sums up a slot's sample. Its large keys say nothing about the keys that were not sampled. */
+static void add_sizes(struct kw_cli_migration_size *size, const struct sample *sample) {
+    KW_ASSERT(sample->slot < KW_SLOT_COUNT);
+    struct kw_cli_slot_size *slot = &size->slots[sample->slot];
+    uint64_t small_bytes = 0, small = 0;
+    size_t count = kw_redis_reply_len(sample->keys);
+    for (size_t i = 0; i < count; i++) {
+        uint64_t bytes = sample->bytes[i];
         slot->bytes += bytes;
         if (bytes >= LARGE_BYTES) {
             add_large_key(size, kw_redis_reply_at(sample->keys, i), sample->slot, bytes);
@@ -158,6 +195,8 @@ static void measure_batch(struct kw_cli_migration_size *size, const struct kw_cl
     }
     for (unsigned i = 0; i < count; i++) read_sizes(size, link, &batch[i]);
     for (unsigned i = 0; i < count; i++) {
+        measure_locked_keys(size, link, &batch[i]);
+        add_sizes(size, &batch[i]);
         if (may_delay(source)) predict_delays(size, source, link, &batch[i]);
         kw_free(batch[i].bytes);
         freeReplyObject(batch[i].count);
@@ -176,6 +215,7 @@ bool kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
     unsigned budget = source->is_thorough || may_delay(source) ? SAMPLED_KEYS_FOR_DELAYS : SAMPLED_KEYS;
     unsigned keys_per_slot = source->total_slots > budget / BATCH_KEYS ? budget / source->total_slots : BATCH_KEYS;
     unsigned rejections_before = size->rejections;
+    size->stays_locked = false;
     unsigned timeout_ms = source->is_thorough ? THOROUGH_TIMEOUT_MS : TIMEOUT_MS;
     redisContext *link = kw_cli_link_open_at(&login, source->address, timeout_ms, error, sizeof(error));
     long long keys = kw_cli_link_number(link, "DBSIZE", -1), expected = keys / kw_slot_set_count(&slots);
@@ -274,6 +314,11 @@ void kw_cli_migration_size_report(const struct kw_cli_migration_size *size) {
                            size->large_keys[0].name, KW_CLI_BYTES(size->large_keys[0].bytes));
     else if (bytes > 0)
         kw_report_progress("These slots hold about %s.", KW_CLI_BYTES(bytes));
+    unsigned unknown = kw_slot_set_count(&size->unknown);
+    if (unknown)
+        kw_report_progress(
+            "Warning: A node did not report the sizes of all keys, so %u slot%s may hold much more data.", unknown,
+            KW_CLI_PLURAL(unknown));
     if (in_parts)
         kw_report_progress(
             "Large keys are copied in parts. Commands such as SPOP make their writers wait for the copy.");

@@ -24,7 +24,8 @@ struct kw_cli_migration_size {
         bool has_queue;               /* most of its many keys belong to learned families */
     } slots[KW_SLOT_COUNT];
     struct kw_cli_large_key large_keys[KW_CLI_LARGE_KEYS_MAX]; /* largest first */
-    unsigned rejections;                                       /* queries that a node has denied, or was too busy for */
+    unsigned rejections;                                       /* queries that a node has not run */
+    bool stays_locked;                                         /* for the current node; see cli/connect/locked_key.h */
     struct kw_slot_set measured;
     struct kw_slot_set unknown;    /* the measured slots whose node did not answer every query */
     struct kw_slot_set disruptive; /* the slots to keep in place if others can move instead */
@@ -40,8 +41,8 @@ struct kw_cli_migration_size_source {
 };
 
 /*
- * Measures the slots that are not measured yet. Returns false if the node is unreachable or denies access, in which
- * case they may stay at 0 bytes.
+ * Measures the slots that are not measured yet. Returns false if the node is unreachable, denies access or keeps a
+ * key locked. The slots are then in `unknown`, and their sizes must not decide anything.
  */
 bool kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
                                    const struct kw_cli_migration_size_source *source, struct kw_slot_set slots);
