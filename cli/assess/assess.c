@@ -118,6 +118,14 @@ static bool read_server(struct kw_capture *capture, const char *address) {
     return good;
 }
 
+/* MONITOR has used up the first connection. Without another one, the report says that memory is unknown. */
+static void measure_memory(struct kw_capture *capture, const char *address) {
+    char error[KW_CLI_LINK_ERROR_SIZE];
+    redisContext *link = kw_cli_link_open_at(&request.login, address, TIMEOUT_MS, error, sizeof(error));
+    if (link) kw_footprint_measure(&capture->footprint, link, &capture->workload.keys);
+    redisFree(link);
+}
+
 /* ---- The command */
 
 static int run(struct kw_cli_context *cli) {
@@ -127,6 +135,7 @@ static int run(struct kw_cli_context *cli) {
     if (request.file ? read_file(capture, request.file) : read_server(capture, cli->args[0])) {
         struct kw_str text = {0};
         kw_capture_finish(capture);
+        if (!request.file) measure_memory(capture, cli->args[0]);
         kw_cli_command_print_result(&text, kw_findings_format(capture, &text));
         bool has_rejections = capture->rejected.table.count > 0 || capture->earlier.table.count > 0;
         status = has_rejections ? KW_EXIT_DEGRADED : KW_EXIT_OK;

@@ -58,6 +58,7 @@ void kw_capture_free(struct kw_capture *capture) {
     kw_tally_deinit(&capture->earlier);
     kw_tally_deinit(&capture->unknown);
     kw_workload_deinit(&capture->workload);
+    kw_footprint_deinit(&capture->footprint);
     kw_free(capture);
 }
 

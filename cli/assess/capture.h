@@ -1,14 +1,16 @@
 /* Groups the lines of MONITOR into operations, and finds the commands that Keyway would reject. No I/O. Main thread. */
 #pragma once
 
+#include "cli/assess/footprint.h"
 #include "cli/assess/monitor_line.h"
 #include "cli/assess/workload.h"
 
 struct kw_capture {
     struct kw_workload workload;
-    struct kw_tally rejected; /* calls by reason, which is a sentence */
-    struct kw_tally earlier;  /* the same, from the server's statistics */
-    struct kw_tally unknown;  /* calls by the name of a command whose keys cannot be found */
+    struct kw_footprint footprint; /* the caller measures it */
+    struct kw_tally rejected;      /* calls by reason, which is a sentence */
+    struct kw_tally earlier;       /* the same, from the server's statistics */
+    struct kw_tally unknown;       /* calls by the name of a command whose keys cannot be found */
     uint64_t commands, script_calls, malformed_lines;
     uint64_t first_us, last_us; /* the times of the earliest and the latest command */
     bool has_unix_transactions; /* MONITOR gives all clients of a Unix socket the same name */

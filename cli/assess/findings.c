@@ -111,7 +111,7 @@ static void explain_scaling(const struct kw_workload *workload, const struct kw_
         return;
     }
     if (scaling->verdict == KW_SCALING_NO)
-        kw_str_append_text(text, "More shards would add memory, but little or no throughput. ");
+        kw_str_append_text(text, "More shards would add little or no throughput. ");
     else
         kw_str_printf(text, "%d shards would handle roughly %.0f times as much as one server. ", KW_SCALING_SHARDS,
                       scaling->capacity);
@@ -124,7 +124,8 @@ static void explain_scaling(const struct kw_workload *workload, const struct kw_
         kw_str_append_text(text, "The load spreads evenly across shards.");
 }
 
-static void add_scaling(const struct kw_workload *workload, struct kw_str *out, json_t *json) {
+static void add_scaling(const struct kw_capture *capture, struct kw_str *out, json_t *json) {
+    const struct kw_workload *workload = &capture->workload;
     static const struct {
         const char *name, *answer;
     } verdicts[] = {
@@ -136,7 +137,9 @@ static void add_scaling(const struct kw_workload *workload, struct kw_str *out, 
     struct kw_scaling scaling = kw_workload_estimate_scaling(workload);
     struct kw_str reason = {0};
     explain_scaling(workload, &scaling, &reason);
-    kw_str_printf(out, "\nWould more shards help? %s.\n", verdicts[scaling.verdict].answer);
+    kw_str_printf(out, "\nWould more shards help? %s", verdicts[scaling.verdict].answer);
+    bool only_lacks_memory = scaling.verdict != KW_SCALING_YES && kw_footprint_is_full(&capture->footprint);
+    kw_str_append_text(out, only_lacks_memory ? " for throughput, but the server is short of memory.\n" : ".\n");
     add_paragraph(out, "  ", "%s", reason.data);
     json_t *capacity = scaling.verdict == KW_SCALING_UNKNOWN ? json_null() : json_real(scaling.capacity);
     kw_cli_json_add(json, "{s{ss si so ss}}", "scaling", "verdict", verdicts[scaling.verdict].name, "shards",
@@ -260,7 +263,8 @@ static void add_hot_keys(const struct kw_workload *workload, struct kw_str *out,
 json_t *kw_findings_format(struct kw_capture *capture, struct kw_str *out) {
     json_t *json = json_object();
     add_sample(capture, out, json);
-    add_scaling(&capture->workload, out, json);
+    add_scaling(capture, out, json);
+    kw_footprint_format(&capture->footprint, out, json);
     add_rejections(capture, out, json);
     add_cross_slot(&capture->workload, out, json);
     add_prefixes(&capture->workload, out, json);

@@ -144,6 +144,12 @@ static void check_lone_proxy(struct kw_cli_doctor *doctor) {
     freeReplyObject(info);
 }
 
+/* The leader's problems name their own fixes. They are about Redis nodes, so more metadata nodes would not help. */
+static void add_problem(struct kw_cli_doctor *doctor, const char *text) {
+    enum kw_cli_fault fault = strstr(text, "NOREPLICAS") != NULL ? KW_FAULT_FEW_REPLICAS : KW_FAULT_NODE_ACCESS;
+    kw_cli_doctor_findings_add(doctor, fault, text, NULL, "keyway-cli status");
+}
+
 /* Checks the metadata nodes and the proxies. */
 static void check_meta_service(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
@@ -161,6 +167,8 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     kw_cli_status_read_service(&status, doctor->pool->meta);
     for (char *rest = status.reasons.data; rest != NULL && *rest != '\0';)
         kw_cli_doctor_findings_add(doctor, KW_FAULT_METADATA, strsep(&rest, "\n"), NULL, "keyway-cli status");
+    KW_REDIS_REPLY_FOREACH (problem, kw_redis_reply_map_get(status.status, "problems"))
+        add_problem(doctor, kw_redis_reply_string(problem));
     doctor->unavailable_slots = (unsigned)status.unavailable_slots;
     doctor->is_attached = kw_redis_reply_map_int(status.status, "attached", 0) != 0;
     check_failover_pause(doctor, kw_redis_reply_map_int(status.status, "failover_pause_ms", 0));

@@ -33,6 +33,11 @@ static const struct fault_texts {
                            "A primary without a lease rejects commands with keys. Start a majority of the metadata "
                            "nodes, and any replica that is down."},
     [KW_FAULT_WRITES] = {"writes-rejected", "", "", "Clients cannot write to the keys of this shard."},
+    [KW_FAULT_FEW_REPLICAS] = {"metadata", "", "",
+                               "Reads still work. Restart any replica that is down, or add one with `keyway-cli node "
+                               "add HOST:PORT --replica-of NODE`."},
+    [KW_FAULT_NODE_ACCESS] = {"metadata", "", "",
+                              "The metadata service needs access to every Redis node to replace a primary that fails."},
     [KW_FAULT_SAFETY_STEP] = {"safety-step-failed", "", "", "The data is at risk until you fix this."},
     [KW_FAULT_RESTART] = {"restart-loses-data", "", "", "Fix this before the node restarts."},
     [KW_FAULT_PARKED] = {"transaction-parked", "has keys that a parked transaction has locked",
@@ -168,7 +173,8 @@ static const struct fault_texts {
          "The usual causes are large keys and hash tags that put many keys in one slot. List the largest keys first."},
     [KW_FAULT_BIG_KEY] =
         {"big-key", "is a very large key", "are very large keys",
-         "Reading all of a large key, deleting it or migrating it blocks every other client of its shard."},
+         "Reading all of a large key blocks every other client of its shard, and so can DEL. Use UNLINK instead. A "
+         "migration copies it in parts while clients use it, but it always stays on one shard."},
     [KW_FAULT_LIMITER] =
         {"limiter-without-ttl", "looks like a rate limit counter but has no TTL",
          "look like rate limit counters but have no TTL",

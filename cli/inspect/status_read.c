@@ -296,7 +296,6 @@ void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta
     if (!status->reached) return;
     check_members(status, link, true);
     status->proxies = fetch_list(status, link, "PROXIES");
-    add_problems(status, "problems");
     check_proxies(status);
 }
 

@@ -550,15 +550,15 @@ static void advise_split(struct kw_prefix_row *row, struct kw_arg hub) {
              example);
 }
 
-static void advise_database(struct kw_prefix_row *row, const struct workload *workload, const char *obstacle) {
-    bool can_split = workload->has_fan_in && !script_obstacle(workload);
+/* It has no `fix`: an application that only selected another database would find it empty. */
+static void advise_database(struct kw_prefix_row *row, const char *obstacle) {
     row->verdict = KW_VERDICT_NEEDS_DATABASE;
     snprintf(row->reason, sizeof(row->reason),
-             "%s, so a family is not enough. If the data fits on one shard, have the application select an unused "
-             "numbered database (see `keyway-cli databases`), as in redis://HOST:PORT/3. Existing keys do not move, so "
-             "drain or copy them. Otherwise, %s.",
-             obstacle, can_split ? "split the shared keys, as in " SPLIT_RECIPE : "nothing helps");
-    snprintf(row->fix, sizeof(row->fix), "SELECT 3");
+             "%s, so a family is not enough. The operations work, and only a data migration makes them faster. If the "
+             "data will always fit on one shard, drain it or copy it to an unused numbered database (see `keyway-cli "
+             "databases`), and only then have the application select that database. Existing keys do not move by "
+             "themselves.",
+             obstacle);
 }
 
 /*
@@ -594,12 +594,14 @@ static void add_row(struct kw_learner *learner, struct entry *const *entries, si
     bool needs_help = verdict == KW_VERDICT_OBSERVING && !policy->has_service; /* and may be getting errors */
     bool is_advised = needs_help || strcmp(verdicts[verdict].state, "advised") == 0;
     const char *obstacle = family_obstacle(policy->families, &workload, prefix);
-    if (verdict == KW_VERDICT_FAN_IN) {
+    /* With several shared keys, such as two boards, one slot or one database would still get all of the players. */
+    bool must_split = is_advised && obstacle && workload.has_fan_in && !script_obstacle(&workload);
+    if (verdict == KW_VERDICT_FAN_IN || must_split) {
         advise_split(&row, kw_sampler_name_at(&entries[0]->sample, workload.hub_position));
     } else if (!is_advised) {
         explain(&row, verdict, NULL);
     } else if (obstacle) {
-        advise_database(&row, &workload, obstacle);
+        advise_database(&row, obstacle);
     } else if (workload.within_id > workload.samples / 2) {
         explain(&row, verdict, NULL);
         snprintf(row.fix, sizeof(row.fix), "keyway-cli families set %.*s '%.*s:{*}:*'", len, prefix.data, len,

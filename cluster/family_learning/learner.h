@@ -52,7 +52,7 @@ struct kw_prefix_row {
     enum kw_verdict verdict;
     char keys[KW_QUEUE_PATTERN_SIZE];    /* a glob pattern, or several with spaces between them */
     char reason[KW_LEARNER_REASON_SIZE]; /* sentences that explain the verdict */
-    char fix[KW_LEARNER_FIX_SIZE];       /* a keyway-cli command, a SELECT for the application, or "" */
+    char fix[KW_LEARNER_FIX_SIZE];       /* a keyway-cli command that is safe to run by itself, or "" */
     char script[KW_SHA1_HEX + 1];        /* the digest of a script that is too slow across shards, or "" */
     struct kw_sample example;
     uint64_t operations, rejected, attempts, us; /* estimated totals */

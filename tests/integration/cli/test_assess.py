@@ -156,7 +156,7 @@ def test_each_prefix_gets_its_fix(server):
     assert {row["keys"]: row["fix"] for row in report["advice"]} == {
         "cart:*": "keyway-cli families set cart 'cart:{*}:*'",
         "work*": "keyway-cli families set work '{work}*'",
-        "ql:*": "SELECT 3",
+        "ql:*": "",
         "queue:* queues": "",
     }
     assert (report["operations"], report["cross_slot"], report["split"]) == (1200, 800, 200)
@@ -242,6 +242,28 @@ def test_a_live_server_shows_earlier_and_hidden_commands(server):
         c.pipeline([("SWAPDB", 0, 1), ("DEBUG", "SLEEP", 0), ("CLUSTER", "SLOTS")])
     report = assess(server.addr, "--duration", "100ms", "--json", status=DEGRADED)
     assert [(row["reason"].split()[0], row["sampled"]) for row in report["rejected"]] == [("'debug'", False), ("'swapdb'", False)]
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("boards", [1, 2, 3])
+def test_shared_boards_are_split_however_many_there_are(server, boards):
+    report = report_on(server, repeat(lambda n: multi(("HINCRBY", "player:%d" % n, "score", 1), *(("ZINCRBY", "board:" + "abc"[i], 1, n) for i in range(boards)))))
+    (row,) = report["advice"]
+    assert "Split the shared key" in row["reason"] and row["fix"] == ""
+    assert report["memory"]["verdict"] == "unknown"
+
+
+@pytest.mark.core
+def test_a_full_server_gets_a_verdict_on_memory(server):
+    server("EVAL", "for i = 1, 5000 do redis.call('SET', 'page:' .. i, string.rep('x', 600)) end", 0)
+    assert assess(server.addr, "--duration", "100ms", "--json")["memory"]["verdict"] == "yes"
+    server("EVAL", "redis.call('SELECT', 2) for i = 1, 70000 do redis.call('ZADD', 'board', i, i) end", 0)
+    server("CONFIG", "SET", "maxmemory", server.info("memory")["used_memory"])
+    output = " ".join(assess(server.addr, "--duration", "100ms").split())
+    for text in ("short of memory", "Would more shards add memory? Partly.", "completely full", "The key board has about 6"):
+        assert text in output
+    server("ACL", "SETUSER", "default", "-memory")
+    assert assess(server.addr, "--duration", "100ms", "--json")["memory"]["verdict"] == "unknown"
 
 
 @pytest.mark.core

@@ -359,7 +359,9 @@ class RejectedWrites(HealthTest):
         self.attach_and_wait()
         proxy = self.start_managed_proxy(durable=2)
         self.wait_status(DEGRADED, "Too few replicas are connected for 'durable 2' in 1 shard")
-        self.assertExit(self.cli("doctor"), DEGRADED, "NOREPLICAS")
+        doctor = self.cli("doctor")
+        self.assertExit(doctor, DEGRADED, "NOREPLICAS", "--replica-of")
+        self.assertNotIn("majority of the metadata nodes", doctor.stdout)
         with proxy.client() as c:
             c.ok("CONFIG", "SET", "durable", 1)
             self.wait_status(HEALTHY)

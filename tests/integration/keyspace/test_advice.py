@@ -49,7 +49,7 @@ class AdviceTest(LearningTest):
 
         def find_row():
             self.run_calls(self.c, workload, itertools.islice(numbers, 10))
-            return next((row for keys, row in self.advice().items() if keys.startswith(prefix) and row["fix"]), None)
+            return next((row for keys, row in self.advice().items() if keys.startswith(prefix) and (row["fix"] or "data migration" in row["reason"])), None)
 
         return wait_until(find_row, LEARN_S, "advice for " + prefix)
 
@@ -65,8 +65,9 @@ class AdviceTest(LearningTest):
             return "migration" not in result.stdout and result
 
         with self.proxies[0].client(timeout=60) as c:
-            if fix[0] == "SELECT":
-                c.ok(*fix)
+            if not fix:
+                self.assertIn("numbered database", row["reason"])
+                c.ok("SELECT", 3)
             else:
                 self.assertSuccess(wait_until(run_fix, LEARN_S, "any automatic slot migration to end"))
             self.run_calls(c, workload, range(20))  # a new script's first calls are transactions
@@ -92,11 +93,11 @@ class Scripts(AdviceTest):
 
     def test_a_script_without_keys_gets_a_database(self):
         row = self.follow_advice("ql", lambda n: [("EVAL", KEYLESS, 0, "queues", "q:mail-work", "j:%d" % n)])
-        self.assertEqual(row["fix"], "SELECT 3")
+        self.assertEqual(row["fix"], "")
 
     def test_a_timestamp_in_keys_is_not_a_key(self):
         row = self.follow_advice("rsmq", lambda n: [("EVAL", COMPUTED, 2, "rsmq:mail", 1700000000 + n, "", ":Q")])
-        self.assertEqual((row["example"], row["fix"]), ([b"rsmq:mail", b"rsmq:mail:Q"], "SELECT 3"))
+        self.assertEqual((row["example"], row["fix"]), ([b"rsmq:mail", b"rsmq:mail:Q"], ""))
 
 
 class Agenda(AdviceTest):
@@ -136,7 +137,7 @@ class Workloads(AdviceTest):
 
     def test_an_empty_name_in_keys_needs_a_database(self):
         row = self.follow_advice("limit", lambda n: [("EVAL", OPTIONAL, 3, "limit:%d:7" % n, "limit:%d:8" % n, "")])
-        self.assertEqual(row["fix"], "SELECT 3")
+        self.assertEqual(row["fix"], "")
 
     def test_two_large_slots(self):
         for row, prefix, suffixes, fix in (("chess", "chess:", ("board", "played"), "families set chess"), ("a b", "", "ab", "SELECT")):

@@ -432,6 +432,10 @@ static void hundred_boards(void) {
     score(name);
 }
 
+static void two_boards(void) {
+    use("player:%u board:season board:weekly", pick() % 1000);
+}
+
 static void leaderboard_beside_a_broker(void) {
     broker();
     use("celery celery\x06\x16%d low", 3);
@@ -450,7 +454,7 @@ static void test_applications_without_a_prefix_get_their_own_advice(void **state
 }
 
 static void test_advice_is_a_remedy_that_can_work(void **state) {
-    static const char *const one_slot = "keyway-cli families set chess '{chess}:*'", *const database = "SELECT 3";
+    static const char *const one_slot = "keyway-cli families set chess '{chess}:*'", *const database = "";
     const struct {
         void (*workload)(void);
         const char *families, *keys, *fix;
@@ -468,6 +472,7 @@ static void test_advice_is_a_remedy_that_can_work(void **state) {
         {unrelated_keys, "", "a* b*", "", KW_VERDICT_NO_PREFIX, KW_SAMPLE_SPANS_SHARDS},
         {random_words, "", "*", "", KW_VERDICT_NO_PREFIX, KW_SAMPLE_SPANS_SHARDS},
         {hundred_boards, "", "boards:* history:* user:*", "", KW_VERDICT_FAN_IN, KW_SAMPLE_SPANS_SHARDS},
+        {two_boards, "", "board:* player:*", "", KW_VERDICT_FAN_IN, KW_SAMPLE_SPANS_SHARDS},
         {nested_queue, "", "work:*", "keyway-cli families set work '{work}:*'", KW_VERDICT_SHARED_KEYS, 0},
         {limiter_by_name, "", "@a/limit:*", "keyway-cli families set @a/limit '@a/limit:{*}:*'", KW_VERDICT_MANY_GROUPS,
          0},
