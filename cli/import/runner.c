@@ -130,6 +130,13 @@ static bool is_ready_for_cutover(struct kw_import_job *job) {
 
 /* Deletes nothing until the sources have accepted the job as a replica. */
 static void begin(struct kw_import_job *job) {
+    /* An unattended job stops if its cutover fails, and cannot be resumed. So it must find out before it copies. */
+    if (job->options->switches && kw_import_job_is_unattended(job)) kw_import_cutover_check_access(job);
+    if (kw_import_job_request_failed(job)) {
+        kw_import_job_fail(job, "%s", job->request_error);
+        job->request_error[0] = '\0';
+        return;
+    }
     if (!kw_import_existing_keys_check(job) || !kw_import_existing_keys_confirm_deletion(job)) return;
     if (!kw_import_durability_await_target(job)) return; /* notes the history that the copy starts in */
     kw_import_existing_keys_report_unclaimed(job);

@@ -22,10 +22,12 @@ static void print_databases(const redisReply *databases) {
         KW_CLI_ROW(&table, KW_CLI_NUMBER(i), KW_CLI_NUMBER(keys), shard, KW_CLI_TEXT("%lld%%", share),
                    KW_CLI_NUMBER(kw_redis_reply_map_int(row, "commands", 0)));
         if (strcmp(shard, "all") != 0 && keys >= LARGE_KEYS && share >= LARGE_SHARE) {
-            kw_str_printf(&out,
-                          "Database %zu holds most of the keys on its shard. If it is a cache, use database 0 or list "
-                          "it in 'databases-spread' to distribute it across all shards.\n",
-                          i);
+            kw_str_printf(
+                &out,
+                "Database %zu holds most of the keys on its shard. 'databases-spread' distributes a database, "
+                "but only an empty one. If it is a cache, flush it first. Otherwise, copy its keys to database 0 "
+                "or to a distributed one.\n",
+                i);
         }
     }
     kw_cli_table_output(&table, 0);

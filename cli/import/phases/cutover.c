@@ -137,6 +137,27 @@ static bool read_settings(struct kw_import_source *source) {
     return good;
 }
 
+/* The server checks the permission and the name before the arguments, so an invalid value shows that it would accept a
+ * valid one. */
+static void check_command(struct kw_import_source *source, const char *name, const char *invalid_args) {
+    redisReply *reply = kw_cli_link_command(source->control, KW_CLI_TEXT("%s %s", name, invalid_args));
+    const char *error = kw_redis_reply_error(reply, "");
+    if (kw_redis_reply_is_error(reply, "NOPERM ") || strcasestr(error, "unknown") != NULL)
+        kw_import_job_fail_request(source->job,
+                                   "Cannot cut over, because %s rejects %s (%s). Nothing was copied. Allow that "
+                                   "command. To cut over manually instead, leave out --switch.",
+                                   source->address, name, error);
+    freeReplyObject(reply);
+}
+
+void kw_import_cutover_check_access(struct kw_import_job *job) {
+    for (struct kw_import_source *source = job->sources; source < job->sources + job->count; source++) {
+        if (!has_failed(job)) check_command(source, "CONFIG GET", "min-replicas-to-write");
+        if (!has_failed(job)) check_command(source, "CONFIG SET", "min-replicas-to-write invalid");
+        if (!has_failed(job)) check_command(source, "CLIENT PAUSE", "invalid WRITE");
+    }
+}
+
 /* Returns the 'min-replicas-to-write' of the read-only source. An earlier cutover may have set it already. */
 static long long value_to_set(const struct kw_import_source *source) {
     bool lag_was_zero = source->lag_was_zero || source->min_replicas >= 2LL * READ_ONLY;

@@ -9,6 +9,8 @@
  * as before. The request has then failed if a retry cannot help.
  */
 bool kw_import_cutover_run(struct kw_import_job *job, void (*check)(struct kw_import_job *job));
+/* Fails the request if a source would reject a step of the cutover. Changes nothing. */
+void kw_import_cutover_check_access(struct kw_import_job *job);
 /* After a cutover, prints that the sources are read-only, and how to undo that. */
 void kw_import_cutover_report(const struct kw_import_job *job);
 

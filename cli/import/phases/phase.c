@@ -21,6 +21,7 @@
 enum { PAUSE_MAX_MS = 1000 }; /* between two pages */
 
 void kw_import_phase_begin(struct kw_import_source *source, enum kw_import_phase phase) {
+    if (phase <= source->job->progress.phase) source->job->progress.page_ms = 0; /* the estimate starts over */
     source->phase = phase;
     source->seen = 0;
     if (phase <= KW_IMPORT_FOLLOW) source->has_target_offset = false;
@@ -136,12 +137,24 @@ static void scan_page(struct kw_import_source *source) {
     freeReplyObject(reply);
 }
 
+static void scan_timed_page(struct kw_import_source *source) {
+    struct kw_import_job *job = source->job;
+    /* A server does not tell the bytes of one database, and neither a sweep nor a dry run reads the values. */
+    bool has_bytes = job->options->all_databases && !job->options->dry_run && !kw_import_phase_sweeps(source->phase);
+    if (kw_import_progress_begin_page(source) && has_bytes)
+        job->progress.total_bytes = (uint64_t)kw_import_source_total_bytes(job);
+    struct kw_import_amount before = {source->seen, job->progress.measured_bytes};
+    scan_page(source);
+    kw_import_progress_end_page(
+        source, (struct kw_import_amount){source->seen - before.keys, job->progress.measured_bytes - before.bytes});
+}
+
 void kw_import_phase_scan(struct kw_import_source *source) {
     KW_ASSERT(kw_import_phase_scans(source->phase));
     unsigned left = databases_to_scan(source) >> source->scanned;
     for (; left != 0 && (left & 1) == 0; left >>= 1) source->scanned++;
     if (left != 0)
-        scan_page(source);
+        scan_timed_page(source);
     else
         kw_import_phase_begin(source, source->phase + 1);
 }

@@ -34,6 +34,9 @@ static struct {
     struct kw_cli_naming naming;
     struct kw_import_shards shards;
     unsigned long long keys, bytes;
+    struct {
+        unsigned long long keys, bytes;
+    } databases[KW_DATABASES_MAX]; /* in Keyway */
     struct list large, problems;
 } found;
 
@@ -78,6 +81,8 @@ static void add_key(const struct kw_import_key *key, const char *type, unsigned 
         list_add(&found.large, "%s: %s, %s%s", kw_import_key_format(key, name), type, kw_cli_format_bytes(size, bytes),
                  in_parts ? "" : ", copied with one command that blocks both servers");
     kw_import_shards_add_key(&found.shards, &stored, (long long)bytes);
+    found.databases[key->into].keys++;
+    found.databases[key->into].bytes += bytes;
     found.bytes += bytes;
     found.keys++;
     kw_str_deinit(&stored);
@@ -157,6 +162,25 @@ static void print_shards(void) {
         if (is_limited && shard->used_bytes + shard->needed_bytes > shard->max_bytes)
             list_add(&found.problems, "Shard %s: its keys do not fit in its 'maxmemory'", shard->address);
     }
+}
+
+/* The choice is open only while the database is empty. */
+static void print_databases(struct kw_import_job *job) {
+    struct list list = {0};
+    const redisReply *rows = kw_import_target_ask_control(job, "KEYWAY DATABASES");
+    for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
+        unsigned long long keys = found.databases[database].keys;
+        const char *shard = kw_redis_reply_map_string(kw_redis_reply_at(rows, database), "shard");
+        if (keys == 0 || strcmp(shard, "all") == 0) continue;
+        list_add(&list, "Database %u: %llu key%s, about %s, %s%s", database, keys, KW_CLI_PLURAL(keys),
+                 KW_CLI_BYTES(found.databases[database].bytes),
+                 shard[0] != '\0' ? "all on " : "unless it is already distributed", shard);
+    }
+    if (list.count == 0) return;
+    list_print(&list, "Databases that will be confined to one shard");
+    (void)puts(
+        "More shards will give them neither memory nor throughput. To distribute one, list it in 'databases-spread'\n"
+        "before the import, because that is possible only while it is empty. See docs/develop/databases.md.");
 }
 
 static void copy_setting(const redisReply *reply, char out[VALUE_SIZE]) {
@@ -256,6 +280,7 @@ int kw_import_preview_run(struct kw_import_job *job) {
         (void)printf("The import would copy %llu key%s, about %s. Nothing has been changed.\n", found.keys,
                      KW_CLI_PLURAL(found.keys), kw_cli_format_bytes(size, found.bytes));
         print_shards();
+        print_databases(job);
         print_queues(queues, queue_count);
         list_print(&found.large, "Large keys");
         print_source(&job->sources[0]);

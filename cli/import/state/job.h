@@ -13,6 +13,7 @@
 #include "base/str.h"
 #include "base/table.h"
 #include "cli/command/command.h"
+#include "cli/import/state/estimate.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/topology/topology.h"
 
@@ -228,9 +229,11 @@ struct kw_import_pipeline {
 
 struct kw_import_progress {
     enum kw_import_phase phase;
-    uint64_t phase_ms, reported_ms; /* when the phase began, and when progress was last shown */
-    unsigned long long phase_seen;
-    char status[400]; /* a sentence about what is taking long */
+    uint64_t page_ms, reported_ms;      /* when the last page was scanned, and when progress was last shown */
+    struct kw_import_estimate estimate; /* for `phase` */
+    uint64_t measured_bytes;            /* of all keys that were copied or compared so far */
+    uint64_t total_bytes;               /* on the sources when `phase` began; 0 if unknown */
+    char status[400];                   /* a sentence about what is taking long */
     uint64_t status_ms;
     bool showed_status;
 };

@@ -8,7 +8,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 
-enum { TERMINAL_MS = 200, LOG_MS = 5000, STATUS_MS = 2000, ESTIMATE_MS = 1000 };
+enum { TERMINAL_MS = 200, LOG_MS = 5000, STATUS_MS = 2000 };
 
 /* The sums over all sources. */
 struct totals {
@@ -31,7 +31,7 @@ static struct totals sum(const struct kw_import_job *job) {
 }
 
 static void print_counts(struct kw_import_job *job) {
-    struct kw_import_progress *progress = &job->progress;
+    const struct kw_import_progress *progress = &job->progress;
     struct totals all = sum(job);
     char lag[KW_CLI_AMOUNT_SIZE];
     bool copies = job->options->inspect == NULL;
@@ -39,20 +39,37 @@ static void print_counts(struct kw_import_job *job) {
                         : all.phase == KW_IMPORT_COMPARE  ? "Verifying"
                         : copies                          ? "Copying"
                                                           : "Reading";
-    if (all.phase != progress->phase || progress->phase_ms == 0 || all.seen < progress->phase_seen) {
-        progress->phase = all.phase;
-        progress->phase_ms = kw_clock_ms();
-        progress->phase_seen = all.seen;
-    }
-    unsigned long long took_ms = kw_clock_ms() - progress->phase_ms, seen = all.seen - progress->phase_seen;
     if (!kw_import_phase_scans(all.phase))
         (void)printf("Replicating changes: %llu key%s", all.keys, KW_CLI_PLURAL(all.keys));
     else
         (void)printf("%s: %llu of %llu key%s", label, all.seen, all.keys, KW_CLI_PLURAL(all.keys));
     if (copies) (void)printf(", %llu queued, lag %s", all.queued, kw_cli_format_bytes(lag, all.lag_bytes));
-    if (kw_import_phase_scans(all.phase) && took_ms >= ESTIMATE_MS && seen > 0 && all.keys > all.seen)
-        (void)printf(" (%llu per second, about %llus left)", seen * 1000 / took_ms,
-                     took_ms * (all.keys - all.seen) / seen / 1000 + 1);
+    if (!kw_import_phase_scans(all.phase) || all.phase != progress->phase) return;
+    const struct kw_import_estimate *estimate = &progress->estimate;
+    int64_t left_ms = kw_import_estimate_left_ms(estimate, (struct kw_import_amount){all.keys, progress->total_bytes});
+    if (left_ms < 0) return;
+    const struct kw_import_pages *typical = estimate->small.ms > 0 ? &estimate->small : &estimate->large;
+    (void)printf(" (%llu per second, about %llds left)",
+                 (unsigned long long)(typical->amount.keys * 1000 / typical->ms), (long long)left_ms / 1000 + 1);
+}
+
+bool kw_import_progress_begin_page(const struct kw_import_source *source) {
+    struct kw_import_progress *progress = &source->job->progress;
+    if (sum(source->job).phase != source->phase) return false;
+    if (progress->page_ms != 0 && progress->phase == source->phase) return false;
+    progress->phase = source->phase;
+    progress->page_ms = kw_clock_ms();
+    progress->estimate = (struct kw_import_estimate){0};
+    progress->total_bytes = 0;
+    return true;
+}
+
+void kw_import_progress_end_page(const struct kw_import_source *source, struct kw_import_amount page) {
+    struct kw_import_progress *progress = &source->job->progress;
+    uint64_t now_ms = kw_clock_ms();
+    if (source->phase != progress->phase || progress->page_ms == 0) return;
+    kw_import_estimate_add(&progress->estimate, page, now_ms - progress->page_ms);
+    progress->page_ms = now_ms;
 }
 
 void kw_import_progress_show(struct kw_import_job *job) {

@@ -471,6 +471,7 @@ static void receive_summary(struct kw_import_key *key, struct pair *pair, struct
     if (a != b && !is_close && finding->difference == NULL) finding->difference = "its TTL differs";
     finding->is_small = receive(pair, key) && finding->difference == NULL && !is_missing &&
                         strcmp(finding->type, "vectorset") != 0 && is_small(pair);
+    key->source->job->progress.measured_bytes += (uint64_t)kw_redis_reply_int(pair->source, 0);
     finding->is_sampled = finding->is_small && kw_redis_reply_int(pair->source, 0) >= KW_IMPORT_SAMPLED_BYTES;
 }
 

@@ -418,6 +418,7 @@ void kw_import_copy_keys(struct kw_import_source *source, struct kw_import_key *
     bool was_tracked[KW_IMPORT_PAGE];
     KW_ASSERT(count <= KW_IMPORT_PAGE);
     measure(keys, count, sizes);
+    for (unsigned i = 0; i < count; i++) source->job->progress.measured_bytes += sizes[i];
     for (unsigned i = 0; i < count; i++) was_tracked[i] = kw_import_tracking_find(keys[i]) != NULL;
     for (unsigned from = 0, to; from < count; from = to) {
         to = from + 1;

@@ -37,6 +37,28 @@ class ImportDatabases(harness.ProxyTest):
         self.assertTrue(any("Ready to cut over" in line for line in follower.stdout))
         return follower
 
+    @pytest.mark.core
+    def test_dry_run_names_the_databases_that_stay_on_one_shard(self):
+        self.source("SET", "player", 1)
+        self.assertNotIn("databases-spread", self.run_import(0, "--dry-run"))
+        in_database(self.source, 1, "SET", "session", 1)
+        self.assertRegex(self.run_import(0, "--dry-run"), r"(?s)confined to one shard:\n  Database 1: 1 key.*'databases-spread'")
+        self.assertNotIn("databases-spread", self.run_import(0, "--dry-run", "--db", 1, "--into", 0))
+
+    @pytest.mark.core
+    def test_switch_is_refused_before_the_copy_if_the_source_cannot_cut_over(self):
+        self.source("SET", "a", 1)
+        for denied, name in (("config", "CONFIG GET"), ("config|set", "CONFIG SET"), ("client|pause", "CLIENT PAUSE")):
+            self.source("ACL", "SETUSER", "default", "+@all", "-" + denied)
+            self.assertIn("rejects %s" % name, self.run_import(1, "--switch"))
+            self.assertEqual((self.client()("DBSIZE"), self.source.info("stats")["sync_full"]), (0, "0"))
+        renames = os.path.join(self.directory, "renames.conf")
+        with open(renames, "w") as file:
+            file.write('rename-command CONFIG ""\n')
+        with Server(config={"include": renames}) as managed:
+            self.argv[2] = managed.addr
+            self.assertIn("rejects CONFIG GET (ERR unknown command", self.run_import(1, "--switch"))
+
     def contents(self, server):
         keys = [(number, key) for number in range(16) for key in in_database(server, number, "KEYS", "*")]
         return {(number, key): [in_database(server, number, read, key) for read in ("GET", "PEXPIRETIME")] for number, key in keys}
