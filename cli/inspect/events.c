@@ -109,7 +109,7 @@ static bool poll_events(const struct kw_cli_context *cli, struct position *last)
     bool rewound = events != NULL && first.id <= last->id && first.time_ms != last->time_ms;
     if (rewound) {
         events = fetch_after(cli->meta, 0);
-    } else if (first.id > last->id + 1) {
+    } else if (first.id > last->id + 1 && kw_redis_reply_len(events) == HISTORY_MAX) { /* repeats leave gaps too */
         kw_report_error("Warning: Missed %lld events, which the history no longer holds.", first.id - last->id - 1);
     }
     KW_REDIS_REPLY_FOREACH (event, events) {

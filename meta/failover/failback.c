@@ -61,7 +61,7 @@ static bool is_idle(const struct kw_failover *failover) {
 
 static bool is_automatic(const struct kw_meta_state *state, const struct kw_event *event) {
     struct kw_event before;
-    if (!kw_history_get(state, event->id - 1, &before)) return false;
+    if (!kw_history_get(state, event->position - 1, &before)) return false;
     bool is_cause = before.type == KW_EVENT_FAILBACK || before.type == KW_EVENT_DISK_FAILED;
     return is_cause && event->time_ms <= before.time_ms + REQUEST_MS;
 }
@@ -82,7 +82,7 @@ static bool starts_hold(const struct kw_meta_state *state, const struct kw_event
 static bool is_held(const struct kw_meta_state *state, uint64_t hold_ms) {
     struct kw_event event;
     uint64_t now_ms = kw_clock_wall_us() / 1000;
-    for (uint64_t id = kw_history_last_id(state); kw_history_get(state, id, &event); id--) {
+    for (uint64_t at = kw_history_last_position(state); kw_history_get(state, at, &event); at--) {
         if (event.time_ms + hold_ms <= now_ms) break;
         if (starts_hold(state, &event)) return true;
     }

@@ -236,7 +236,13 @@ static void put_line(struct kw_str *out, const char *name, const struct kw_str *
 static void put_event(struct kw_str *out, int resp, const struct kw_event *event) {
     struct kw_str message = {0};
     event_describe(&message, event);
-    kw_str_resp_map(out, resp, 7);
+    if (event->count > 1) {
+        kw_str_printf(&message, " This happened %llu times in ", (unsigned long long)event->count);
+        kw_history_text_append_duration(&message,
+                                        event->time_ms > event->first_ms ? event->time_ms - event->first_ms : 0);
+        kw_str_append_text(&message, ".");
+    }
+    kw_str_resp_map(out, resp, 9);
     kw_str_resp_named_int(out, "id", (long long)event->id);
     kw_str_resp_named_int(out, "time_ms", (long long)event->time_ms);
     kw_str_resp_named_text(out, "type", types[event->type].name);
@@ -244,18 +250,19 @@ static void put_event(struct kw_str *out, int resp, const struct kw_event *event
     kw_str_resp_named_int(out, "shard", event->shard);
     kw_api_reply_pair_bulk(out, "subject", event->subject.data, event->subject.len);
     put_line(out, "message", &message);
+    kw_str_resp_named_int(out, "count", (long long)event->count);
+    kw_str_resp_named_int(out, "first_time_ms", (long long)event->first_ms);
     kw_str_deinit(&message);
 }
 
-/* Writes the oldest `count` of the retained events whose ID is above `after`. */
-static void put_events(struct kw_api_call *call, uint64_t after, uint64_t count) {
+/* Writes up to `count` events, from this position on. */
+static void put_events(struct kw_api_call *call, uint64_t first, uint64_t count) {
     const struct kw_meta_state *state = kw_api_state(call->api);
-    uint64_t last = kw_history_last_id(state);
+    uint64_t last = kw_history_last_position(state);
     struct kw_api_list list = {0};
     struct kw_event event;
-    if (last > KW_HISTORY_MAX && after < last - KW_HISTORY_MAX) after = last - KW_HISTORY_MAX;
-    for (uint64_t id = after + 1; id <= last && list.count < count; id++) {
-        if (!kw_history_get(state, id, &event)) continue;
+    for (uint64_t position = first; position <= last && list.count < count; position++) {
+        if (!kw_history_get(state, position, &event)) continue;
         put_event(&list.items, call->resp, &event);
         list.count++;
     }
@@ -263,8 +270,9 @@ static void put_events(struct kw_api_call *call, uint64_t after, uint64_t count)
 }
 
 void kw_history_commands_write_recent(struct kw_api_call *call, uint64_t count) {
-    uint64_t last = kw_history_last_id(kw_api_state(call->api));
-    put_events(call, last > count ? last - count : 0, count);
+    uint64_t last = kw_history_last_position(kw_api_state(call->api));
+    if (count > KW_HISTORY_MAX) count = KW_HISTORY_MAX;
+    put_events(call, last > count ? last - count + 1 : 1, count);
 }
 
 /* HISTORY [AFTER id] [COUNT n] */
@@ -281,7 +289,7 @@ static void handle_history(struct kw_api_call *call) {
         has_after |= is_after;
     }
     if (has_after) {
-        put_events(call, after, count);
+        put_events(call, kw_history_position_after(kw_api_state(call->api), after), count);
     } else {
         kw_history_commands_write_recent(call, count);
     }
@@ -304,7 +312,7 @@ static bool is_loss_recorded(const struct kw_meta_state *state, struct kw_arg pr
     uint64_t now_ms = kw_clock_wall_us() / 1000;
     struct kw_event event;
     *shard = 0;
-    for (uint64_t id = kw_history_last_id(state); kw_history_get(state, id, &event); id--) {
+    for (uint64_t at = kw_history_last_position(state); kw_history_get(state, at, &event); at--) {
         if (event.time_ms + SAME_LOSS_MS < now_ms) break;
         if (event.type == KW_EVENT_FAILOVER_COMPLETED && kw_arg_same(event.before, primary)) *shard = event.shard;
         if (!kw_arg_same(event.subject, primary)) continue;
@@ -354,7 +362,7 @@ static bool is_flush_repeated(const struct kw_meta_state *state, const struct kw
     unsigned recorded = 0;
     struct kw_event event;
     struct kw_flush_report earlier;
-    for (uint64_t id = kw_history_last_id(state); kw_history_get(state, id, &event); id--) {
+    for (uint64_t at = kw_history_last_position(state); kw_history_get(state, at, &event); at--) {
         if (event.time_ms + DAY_MS < now_ms) break;
         if (event.type != KW_EVENT_FLUSH || !kw_flush_report_parse(&earlier, event.after)) continue;
         if (!is_same_but_for_address(&earlier, report)) continue;

@@ -9,6 +9,7 @@
 
 enum { KW_FORMAT_LEVEL_USERS = 2 };    /* the first level with KW_META_RECORD_USERS */
 enum { KW_FORMAT_LEVEL_OPT_OUTS = 2 }; /* the first with the values of meta/proxies/opt_out_gate.h */
+enum { KW_FORMAT_LEVEL_REPEATS = 2 };  /* the first that folds repeated events */
 enum { KW_FORMAT_LEVEL = 2 };          /* highest level that this build supports; each has a row in format_level.c */
 
 /* Returns the highest level that this process supports. */

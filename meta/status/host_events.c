@@ -46,12 +46,15 @@ static void set_down(struct host_events *events, struct kw_arg name, bool is_dow
 
 static void read_new_events(struct kw_api *api) {
     struct host_events *events = state_of(api);
-    uint64_t last_id = kw_history_last_id(kw_api_state(api));
+    const struct kw_meta_state *state = kw_api_state(api);
+    uint64_t last = kw_history_last_position(state);
+    struct kw_event event;
+    uint64_t last_id = kw_history_get(state, last, &event) ? event.id : last;
     if (last_id < events->read_id) reset(api); /* a restore has replaced the history */
-    if (last_id - events->read_id > KW_HISTORY_MAX) events->read_id = last_id - KW_HISTORY_MAX;
-    while (events->read_id < last_id) {
-        struct kw_event event;
-        if (!kw_history_get(kw_api_state(api), ++events->read_id, &event)) continue;
+    uint64_t first = kw_history_position_after(state, events->read_id);
+    events->read_id = last_id;
+    for (uint64_t position = first; position <= last; position++) {
+        if (!kw_history_get(state, position, &event)) continue;
         if (event.type == KW_EVENT_HOST_DOWN) set_down(events, event.subject, true);
         if (event.type == KW_EVENT_HOST_UP) set_down(events, event.subject, false);
     }

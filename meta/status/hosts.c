@@ -136,8 +136,8 @@ static void add_expired_proxies(struct kw_hosts *hosts) {
     for (unsigned i = 0; i < hosts->count; i++) any_dead |= count_stopped(&hosts->list[i]) == hosts->list[i].count;
     if (!any_dead) return;
     struct kw_event event;
-    uint64_t last = kw_history_last_id(state);
-    for (uint64_t id = last; last - id < EVENTS_SEARCHED && kw_history_get(state, id, &event); id--) {
+    uint64_t last = kw_history_last_position(state);
+    for (uint64_t at = last; last - at < EVENTS_SEARCHED && kw_history_get(state, at, &event); at--) {
         if (event.type != KW_EVENT_PROXY_REMOVED) continue;
         const struct host *host = find_host(hosts, event.subject);
         if (host && count_stopped(host) == host->count) add_proxy(hosts, event.subject, DOWN);
@@ -210,6 +210,11 @@ void kw_hosts_free(struct kw_hosts *hosts) {
     kw_free(hosts->list);
     kw_free(hosts->explained);
     kw_free(hosts);
+}
+
+void kw_hosts_add_explained(struct kw_hosts *hosts, unsigned node) {
+    KW_ASSERT(node < hosts->map->node_count);
+    hosts->explained[node] = true;
 }
 
 bool kw_hosts_explain_node(const struct kw_hosts *hosts, unsigned node) {

@@ -14,6 +14,8 @@ struct kw_hosts;
 struct kw_hosts *kw_hosts_new(const struct kw_api *api);
 void kw_hosts_free(struct kw_hosts *hosts);
 
+/* Treats a node as explained, because the caller has a notice of its own for it. */
+void kw_hosts_add_explained(struct kw_hosts *hosts, unsigned node);
 /* Returns true if the Redis node with this index in the map is down, and its host's notice reports that. */
 bool kw_hosts_explain_node(const struct kw_hosts *hosts, unsigned node);
 /* Returns true if the primary with this index has replicas, and the same is true of them all. */

@@ -31,6 +31,12 @@ bool kw_readiness_is_in_sync(const struct kw_api *api, const struct kw_map_node 
     return !kw_failover_access_is_unavailable(api->failover, kw_api_slot_map(api)->nodes[node->primary_index].id);
 }
 
+bool kw_readiness_is_replaced(const struct kw_api *api, const struct kw_map_node *node) {
+    if (!node->replaced || node->primary_index < 0 || !kw_failover_access_is_down(api->failover, node->id))
+        return false;
+    return !kw_failover_access_is_unavailable(api->failover, kw_api_slot_map(api)->nodes[node->primary_index].id);
+}
+
 const char *kw_readiness_sync_name(const struct kw_api *api, const struct kw_map_node *node) {
     if (node->primary) return "";
     if (node->sync != KW_SYNC_IN) return kw_sync_name(node->sync);
@@ -54,12 +60,14 @@ struct kw_readiness_exposure kw_readiness_exposure(const struct kw_api *api, uns
     const struct kw_map *map = kw_api_slot_map(api);
     KW_ASSERT(primary < map->node_count);
     struct kw_readiness_exposure result = {.loss_bytes = -1, .stale_ms = -1};
+    result.is_down = kw_failover_access_is_outage(api->failover, map->nodes[primary].id);
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
         if (node->primary || node->primary_index != (int)primary) continue;
         result.replicas++;
         if (kw_readiness_is_in_sync(api, node)) {
             long long lag = kw_readiness_lag(api, node);
             result.in_sync++;
+            result.available += !kw_failover_access_is_unavailable(api->failover, node->id);
             if (lag >= 0 && (result.loss_bytes < 0 || lag < result.loss_bytes)) result.loss_bytes = lag;
         } else if (!kw_failover_access_is_unavailable(api->failover, node->id) &&
                    (!result.best || is_newer(api, node, result.best))) {
@@ -100,13 +108,33 @@ static void describe_takeover(const struct kw_api *api, long long lag_bytes, str
         kw_str_append_text(out, "; it has every acknowledged write");
 }
 
+/* A leader that has lost its majority steps down only after the election timeout. */
+static bool has_quorum(const struct kw_api *api) {
+    struct kw_raft_node_stats stats;
+    unsigned voters = 0, connected = 0;
+    kw_raft_node_stats(api->raft_node, &stats);
+    for (unsigned i = 0; i < stats.member_count; i++) {
+        voters += stats.members[i].voter;
+        connected += stats.members[i].voter && stats.members[i].level != 0;
+    }
+    return stats.leader_id != 0 && (stats.leader_id != stats.id || 2 * connected > voters);
+}
+
+bool kw_readiness_can_fail_over(const struct kw_api *api, const struct kw_readiness_exposure *exposure) {
+    if (!has_quorum(api) || kw_failover_policy_pause_left_ms(kw_api_state(api)) != 0) return false;
+    return exposure->available > 0 && !exposure->blocked && !exposure->is_down;
+}
+
 void kw_readiness_describe_exposure(const struct kw_api *api, const struct kw_readiness_exposure *exposure,
                                     struct kw_str *out) {
+    if (exposure->is_down) kw_str_append_text(out, "it is down now: ");
     if (exposure->replicas == 0) {
         kw_str_append_text(out, "no failover; there is no replica");
+    } else if (!has_quorum(api)) {
+        kw_str_append_text(out, "failover is unavailable; the metadata service has no leader with a majority");
     } else if (exposure->blocked) {
         kw_str_printf(out, "no safe failover; %s", exposure->blocked);
-    } else if (exposure->in_sync == 0 && !exposure->best) {
+    } else if (exposure->available == 0 && !exposure->best) {
         kw_str_append_text(out, "no automatic failover; no replica is available");
     } else if (exposure->in_sync == 0) {
         long long max_loss_s =
@@ -115,6 +143,8 @@ void kw_readiness_describe_exposure(const struct kw_api *api, const struct kw_re
         const char *outcome = allowed ? "a failover with data loss" : "no automatic failover";
         kw_str_printf(out, "%s; the data of %s is ", outcome, kw_api_address_of_node(exposure->best).text);
         append_age(out, exposure->stale_ms);
+    } else if (exposure->is_down && kw_failover_policy_pause_left_ms(kw_api_state(api)) == 0) {
+        kw_str_append_text(out, "no replica has taken over yet");
     } else {
         describe_takeover(api, exposure->loss_bytes, out);
     }

@@ -21,6 +21,8 @@
 enum {
     POLL_INTERVAL_MS = 400,
     REPORT_TTL_MS = 10 * 1000,
+    RESPONSE_MS = 1500, /* a proxy that takes longer to report is down, and its last report would pass for current */
+    COMPLETE_MS = 3000, /* a follower needs two rounds to fetch the first reports */
     CULPRIT_TTL_MS = 3000,
     BYTES_MAX = 2 * 1024 * 1024, /* total; serializing the reports must not delay a heartbeat */
 };
@@ -29,7 +31,8 @@ struct report {
     struct kw_table_node node;
     struct kw_str id, bytes; /* owned */
     uint64_t at_ms;
-    bool is_fetched; /* from another node; it is not passed on, so that it expires */
+    uint64_t polled_ms; /* of the first request for a newer report, or 0 */
+    bool is_fetched;    /* from another node; it is not passed on, so that it expires */
 };
 
 /* Another metadata node. The connection is a separate one, so that reports cannot delay votes. */
@@ -44,7 +47,7 @@ struct reports {
     bool active; /* someone is viewing a status page */
     struct kw_table by_proxy;
     size_t bytes;
-    uint64_t polled_ms, fetched_ms;
+    uint64_t active_ms, polled_ms, fetched_ms;
     struct kw_control_link_auth auth;
     struct peer peers[KW_ARRAY_LEN(((struct kw_raft_node_stats *)NULL)->members)];
     struct {
@@ -79,7 +82,9 @@ static void expire_reports(struct kw_api *api, uint64_t age_ms) {
     struct report *next;
     for (struct report *report = next_report(state_of(api), NULL); report; report = next) {
         next = next_report(state_of(api), report);
-        if (kw_clock_loop_ms(api->loop) - report->at_ms >= age_ms) remove_report(state_of(api), report);
+        uint64_t now_ms = kw_clock_loop_ms(api->loop);
+        bool is_overdue = report->polled_ms != 0 && now_ms - report->polled_ms >= RESPONSE_MS;
+        if (is_overdue || now_ms - report->at_ms >= age_ms) remove_report(state_of(api), report);
     }
 }
 
@@ -133,10 +138,19 @@ static void fetch_from(struct kw_api *api, struct peer *peer, const struct kw_ra
 }
 
 static void poll_proxies(struct kw_api *api) {
+    if (!state_of(api)->active) state_of(api)->active_ms = kw_clock_loop_ms(api->loop);
     state_of(api)->active = true;
     if (kw_clock_loop_ms(api->loop) - state_of(api)->polled_ms < POLL_INTERVAL_MS) return;
     state_of(api)->polled_ms = kw_clock_loop_ms(api->loop);
+    for (struct report *report = next_report(state_of(api), NULL); report;
+         report = next_report(state_of(api), report)) {
+        if (report->polled_ms == 0) report->polled_ms = state_of(api)->polled_ms;
+    }
     kw_api_watch_request_reports(api);
+}
+
+bool kw_status_reports_are_complete(const struct kw_api *api) {
+    return state_of(api)->active && kw_clock_loop_ms(api->loop) - state_of(api)->active_ms >= COMPLETE_MS;
 }
 
 void kw_status_reports_refresh(struct kw_api *api) {

@@ -48,10 +48,17 @@ static void write_ranges(struct kw_str *out, const struct map_summary *summary, 
     kw_api_list_write(&list, out);
 }
 
+/* A dead replica stays in the set for as long as its primary is down too, but it cannot take over. */
+static bool is_ready(const struct kw_api *api, const struct kw_map_node *node) {
+    if (!kw_readiness_is_in_sync(api, node)) return false;
+    const char *primary = kw_api_slot_map(api)->nodes[node->primary_index].id;
+    return !kw_failover_access_is_down(api->failover, node->id) || !kw_failover_access_is_down(api->failover, primary);
+}
+
 static void write_replicas(struct kw_api_call *call, const struct kw_map *map, unsigned primary, bool only_in_sync) {
     struct kw_api_list list = {0};
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
-        if (is_replica_of(node, primary) && (!only_in_sync || kw_readiness_is_in_sync(call->api, node)))
+        if (is_replica_of(node, primary) && (!only_in_sync || is_ready(call->api, node)))
             kw_api_list_printf(&list, "%s", kw_api_address_of_node(node).text);
     }
     kw_api_list_write(&list, call->out);
@@ -67,12 +74,22 @@ static void add_exposure(struct kw_api_call *call, const struct kw_map *map, uns
     kw_str_resp_named_int(call->out, "stale_ms", exposure.stale_ms);
     kw_readiness_describe_exposure(call->api, &exposure, &text);
     kw_str_resp_named_text(call->out, "on_crash", text.data);
+    kw_str_resp_named_int(call->out, "can_fail_over", kw_readiness_can_fail_over(call->api, &exposure));
     kw_str_deinit(&text);
+}
+
+static void write_replaced(struct kw_api_call *call, const struct kw_map *map, unsigned primary) {
+    struct kw_api_list list = {0};
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        if (is_replica_of(node, primary) && kw_readiness_is_replaced(call->api, node))
+            kw_api_list_printf(&list, "%s", kw_api_address_of_node(node).text);
+    }
+    kw_api_list_write(&list, call->out);
 }
 
 static void add_shard(struct kw_api_call *call, const struct map_summary *summary, unsigned index) {
     const struct kw_map_node *node = &summary->map->nodes[index];
-    kw_str_resp_map(call->out, call->resp, 14);
+    kw_str_resp_map(call->out, call->resp, 16);
     kw_str_resp_named_text(call->out, "primary", node->id);
     kw_str_resp_named_text(call->out, "address", kw_api_address_of_node(node).text);
     kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
@@ -82,6 +99,8 @@ static void add_shard(struct kw_api_call *call, const struct map_summary *summar
     kw_str_resp_text(call->out, "replicas");
     write_replicas(call, summary->map, index, false);
     add_exposure(call, summary->map, index);
+    kw_str_resp_text(call->out, "replaced");
+    write_replaced(call, summary->map, index);
     kw_str_resp_text(call->out, "warnings");
     kw_status_warnings_write_shard(call->api, index, call->out);
     kw_str_resp_named_int(call->out, "down", kw_failover_access_is_outage(call->api->failover, node->id));

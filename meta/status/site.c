@@ -65,7 +65,7 @@ static void put_last_proxy_exit(struct kw_api_call *call) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     uint64_t now_ms = kw_clock_wall_us() / 1000, exit_ms = 0;
     struct kw_event event;
-    for (uint64_t id = kw_history_last_id(state); exit_ms == 0 && kw_history_get(state, id, &event); id--) {
+    for (uint64_t at = kw_history_last_position(state); exit_ms == 0 && kw_history_get(state, at, &event); at--) {
         if (event.time_ms + CHART_MS < now_ms) break;
         if (event.type == KW_EVENT_PROXY_REMOVED || event.type == KW_EVENT_PROXY_RESTARTED) exit_ms = event.time_ms;
     }
@@ -91,7 +91,7 @@ static void handle_overview(struct kw_api_call *call) {
     static const struct {
         const char *name;
         kw_api_handler *put;
-    } parts[] = {{"status", kw_status_reply},
+    } parts[] = {{"status", kw_status_reply_for_page},
                  {"shards", kw_status_shards_reply},
                  {"operations", kw_status_reply_ops},
                  {"proxies", kw_proxy_registry_reply},
@@ -148,7 +148,8 @@ static void write_status(void *ctx, struct kw_str *json) {
     append_reply(json, "\"cluster\":{\"shards\":", ctx, kw_status_shards_reply);
     append_reply(json, ",\"nodes\":", ctx, kw_status_shards_reply_nodes);
     append_reply(json, "},\"service\":", ctx, handle_overview);
-    kw_str_append_text(json, ",\"reports\":");
+    kw_str_printf(json,
+                  ",\"reports_complete\":%s,\"reports\":", kw_status_reports_are_complete(ctx) ? "true" : "false");
     kw_status_reports_json(ctx, json);
 }
 

@@ -126,7 +126,7 @@ static void status_cluster(struct kw_api_call *call) {
     kw_str_resp_named_int(call->out, "operations", (long long)kw_status_op_count(call->api));
 }
 
-void kw_status_reply(struct kw_api_call *call) {
+static void write_status(struct kw_api_call *call, bool explains_failovers) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
     kw_str_resp_map(call->out, call->resp, 28 + KW_TLS_EXPIRY_FIELDS);
@@ -154,6 +154,10 @@ void kw_status_reply(struct kw_api_call *call) {
     struct kw_hosts *hosts = kw_hosts_new(call->api);
     kw_str_resp_text(call->out, "host_notices");
     kw_hosts_write_notices(hosts, call);
+    const struct kw_map *map = kw_api_slot_map(call->api);
+    for (unsigned i = 0; explains_failovers && i < map->node_count; i++) {
+        if (kw_readiness_is_replaced(call->api, &map->nodes[i])) kw_hosts_add_explained(hosts, i);
+    }
     kw_str_resp_text(call->out, "shard_problems");
     write_shard_problems(call, hosts);
     kw_str_resp_text(call->out, "failed_safety_steps");
@@ -169,6 +173,14 @@ void kw_status_reply(struct kw_api_call *call) {
     kw_tls_expiry_print(kw_tls_stats().expiry, call->out);
     kw_str_resp_text(call->out, "members");
     kw_status_write_members(&stats, call->out, call->resp);
+}
+
+void kw_status_reply(struct kw_api_call *call) {
+    write_status(call, false);
+}
+
+void kw_status_reply_for_page(struct kw_api_call *call) {
+    write_status(call, true);
 }
 
 /* Writes the recorded text of an operation, plus the progress that only the leader knows. */

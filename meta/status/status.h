@@ -9,6 +9,8 @@
 
 /* ---- status.c */
 kw_api_handler kw_status_reply, kw_status_reply_ops;
+/* Leaves out the messages about a replaced primary, because the status page has one notice for each failover. */
+kw_api_handler kw_status_reply_for_page;
 unsigned kw_status_op_count(const struct kw_api *api);
 /* Returns the number of slots that are unassigned, or whose primary is down or loading. 0 if no cluster is attached. */
 unsigned kw_status_unavailable_slots(const struct kw_api *api);
@@ -47,5 +49,7 @@ void kw_status_metrics_write(void *ctx, struct kw_exposition *e);
 void kw_status_reports_refresh(struct kw_api *api);
 /* Returns the current warning of a proxy about a slow command, which is borrowed, or "". */
 const char *kw_status_reports_culprit(const struct kw_api *api);
+/* Returns true once the proxies have been polled for so long that one without a report is not responding. */
+bool kw_status_reports_are_complete(const struct kw_api *api);
 /* Appends the stored reports as a JSON array. */
 void kw_status_reports_json(const struct kw_api *api, struct kw_str *json);

@@ -82,18 +82,22 @@ enum kw_event_type {
 };
 
 struct kw_event {
-    uint64_t id;      /* counts from 1, without gaps */
-    uint64_t time_ms; /* Unix time on the leader */
+    uint64_t position;        /* counts from 1, without gaps; it falls when an older event is folded away */
+    uint64_t id;              /* rises with each occurrence, and never changes */
+    uint64_t time_ms;         /* of the last occurrence, as Unix time on the leader */
+    uint64_t count, first_ms; /* the occurrences that it stands for, and the time of the first */
     enum kw_event_type type;
     unsigned shard; /* 0: none */
     uint64_t numbers[3];
     struct kw_arg subject, before, after; /* borrowed until the next apply */
 };
 
-/* Returns the ID of the newest event, or 0. */
-uint64_t kw_history_last_id(const struct kw_meta_state *state);
+/* Returns the position of the newest event, or 0. */
+uint64_t kw_history_last_position(const struct kw_meta_state *state);
+/* Returns the position of the oldest retained event whose ID is above `id`, or the one after the last. */
+uint64_t kw_history_position_after(const struct kw_meta_state *state, uint64_t id);
 /* Returns false if the event was dropped or does not exist yet. */
-bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_event *event);
+bool kw_history_get(const struct kw_meta_state *state, uint64_t position, struct kw_event *event);
 
 /* A failover's outcome is its enum kw_failover_reason if Keyway completed it, and otherwise one of these. */
 enum { KW_FAILOVER_EXTERNAL = KW_FAILOVER_REASONS, KW_FAILOVER_ABORTED, KW_FAILOVER_OUTCOMES };

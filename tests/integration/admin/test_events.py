@@ -297,6 +297,27 @@ class Service(EventsTest):
         self.meta.wait_caught_up()
         self.assertEqual(*(node.keyway("HISTORY", "AFTER", start - 1, "COUNT", len(events)) for node in self.meta.nodes))
 
+    @pytest.mark.core
+    def test_repeats_are_folded_into_one_event(self):
+        with MetaCluster(1) as meta, meta.raw() as c:
+            meta.wait_format_level()
+            c.ok("KEYWAY", "PUT", "config", "important", 1)
+            seen = []
+            for _ in range(50):
+                for name in ("a", "b"):
+                    c.ok("KEYWAY", "PROXY", "REGISTER", name, name + ":1", "0.3.0", 1, 0)
+                    c.ok("KEYWAY", "PROXY", "REMOVE", name)
+                    seen += [pairs(event) for event in c.ok("KEYWAY", "HISTORY", "AFTER", seen[-1]["id"] if seen else 0)]
+            self.assertEqual([event["type"] for event in seen if event["type"].startswith("proxy")][-2:], ["proxy-added", "proxy-removed"])
+            self.assertEqual(sum(event["type"].startswith("proxy") for event in seen), 200)
+            events = self.events(meta=meta.addresses())
+            self.assertEqual(events[0]["subject"], "important")
+            self.assertEqual([event["count"] for event in events if event["type"].startswith("proxy")], [1] * 4 + [49] * 4)
+            self.assertEqual([event["id"] for event in events], sorted({event["id"] for event in events}))
+            self.assertIn("This happened 49 times in", events[-1]["message"])
+            meta.nodes[0].restart()
+            self.assertEqual(self.events(meta=meta.addresses())[: len(events)], events)
+
     def test_history_is_bounded_and_read_only(self):
         with MetaCluster(1) as meta, meta.raw() as c:
             self.assertSuccess(self.cli("events", meta=meta.addresses()), "No events.")
