@@ -210,6 +210,7 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_pubsub_free(worker->pubsub);
     kw_tracking_deinit(worker);
     kw_stats_deinit(&worker->stats);
+    kw_error_log_deinit(&worker->errors);
     kw_coalesce_deinit(worker);
     kw_hot_keys_deinit(&worker->hot_keys);
     kw_free(worker->drain);

@@ -24,7 +24,7 @@ packages_charts=(python3-pygal)
 packages_docs=(mkdocs mkdocs-material)
 packages_release=("${packages_portable[@]}" ansible-core git podman python3 runc)
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" git iproute2 lua-check mmdebstrap mypy shellcheck
-    valkey-server valkey-tools
+    chromium valkey-server valkey-tools
     # Client libraries and frameworks, and the load balancer in front of their proxies
     haproxy node php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
     php-symfony-redis-messenger python3-celery python3-django python3-django-redis python3-flask python3-flask-session
@@ -32,8 +32,8 @@ packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}"
 packages_all_tests=("${packages_ci[@]}" "${packages_package[@]}" "${packages_charts[@]}" "${packages_docs[@]}"
     # Checkers and debugging tools
     gdb libnghttp2-dev lintian netcat-openbsd spin strace tcl valgrind
-    # Consumers of the metrics and the status page
-    chromium prometheus prometheus-redis-exporter
+    # Consumers of the metrics
+    prometheus prometheus-redis-exporter
     # Playbooks and their test hosts
     ansible-core ansible-mitogen keepalived openssh-client)
 packages_containers=("${packages_all_tests[@]}" gpg gpg-agent podman runc

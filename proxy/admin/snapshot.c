@@ -36,6 +36,7 @@ static void on_closed(uv_handle_t *timer) {
     kw_stats_deinit(&snapshot->stats);
     kw_hot_keys_ranking_deinit(&snapshot->hot);
     kw_slowlog_list_deinit(&snapshot->slow);
+    kw_error_log_deinit(&snapshot->errors);
     kw_str_deinit(&snapshot->service);
     kw_free(collection);
 }
@@ -81,7 +82,8 @@ static void collect_worker(struct kw_worker *worker, void *ctx) {
     }
     if (collection->options.parts & KW_SNAPSHOT_KEYS) {
         kw_hot_keys_ranking_add(&snapshot->hot, &worker->hot_keys);
-        kw_slowlog_list_add(&snapshot->slow, worker->slowlog, KW_SNAPSHOT_ROWS);
+        kw_slowlog_list_add(&snapshot->slow, worker->slowlog, KW_SNAPSHOT_SLOW_REQUESTS);
+        kw_error_log_merge(&snapshot->errors, &worker->errors, kw_clock_us());
     }
 }
 

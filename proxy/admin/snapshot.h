@@ -11,6 +11,7 @@
 #include "base/str.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/nodes/node_info.h"
+#include "proxy/core/error_log.h"
 #include "proxy/core/hot_keys.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -19,11 +20,12 @@
 /* Optional parts to collect in addition to the workers' counters. */
 enum {
     KW_SNAPSHOT_NODES = 1,   /* INFO of the Redis nodes */
-    KW_SNAPSHOT_KEYS = 2,    /* hot keys and slow commands */
+    KW_SNAPSHOT_KEYS = 2,    /* hot keys, errors and slow commands */
     KW_SNAPSHOT_SERVICE = 4, /* the overview of the metadata service */
 };
 
-enum { KW_SNAPSHOT_ROWS = 10 }; /* rows per list on the status page */
+enum { KW_SNAPSHOT_ROWS = 10 };           /* rows per list on the status page */
+enum { KW_SNAPSHOT_SLOW_REQUESTS = 256 }; /* that are searched for the cause of the others */
 
 struct kw_admin_snapshot_worker {
     uint64_t clients, cpu_us;
@@ -47,6 +49,7 @@ struct kw_admin_snapshot {
     struct kw_stats stats;
     struct kw_hot_keys_ranking hot;
     struct kw_slowlog_list slow;
+    struct kw_error_log errors;
     struct kw_str service; /* owned; the RESP3 reply to KEYWAY OVERVIEW, or empty if none arrived */
 };
 

@@ -123,11 +123,62 @@ static const char *describe_consistency(const struct kw_server *server) {
     return server->is_per_slot_by_default ? "per-slot (not attached)" : "strict";
 }
 
+/* Returns for how long a recent request has run on its node, or 0 if it has only waited. */
+static uint64_t execution_time(struct kw_executions *executions, const struct kw_slowlog_entry *entry) {
+    enum { RECENT_S = 60 };
+    if (!entry->execution.operation || entry->wall_s + RECENT_S <= kw_clock_wall_us() / 1000000) return 0;
+    struct kw_str blocker = {0};
+    uint64_t us = kw_executions_explain(executions, &entry->execution, entry->wall_s, entry->total_us, &blocker);
+    kw_str_deinit(&blocker);
+    return us;
+}
+
+struct slow_request {
+    const struct kw_slowlog_entry *entry;
+    uint64_t execution_us;
+};
+
+static int causes_first(const void *a, const void *b) {
+    const struct slow_request *one = a, *other = b;
+    if (one->execution_us != other->execution_us) return one->execution_us > other->execution_us ? -1 : 1;
+    return one->entry->id > other->entry->id ? -1 : 1;
+}
+
+/* The requests that have waited for a slow one are newer, and would push it off the page. */
+static void put_slow_requests(struct kw_str *out, const struct kw_admin_snapshot *snapshot) {
+    struct kw_executions *executions = snapshot->server->executions;
+    const struct kw_slowlog_list *slow = &snapshot->slow;
+    struct slow_request requests[KW_SNAPSHOT_SLOW_REQUESTS];
+    KW_ASSERT(slow->count <= KW_ARRAY_LEN(requests));
+    for (size_t i = 0; i < slow->count; i++)
+        requests[i] = (struct slow_request){&slow->entries[i], execution_time(executions, &slow->entries[i])};
+    qsort(requests, slow->count, sizeof(*requests), causes_first);
+    size_t shown = slow->count < KW_SNAPSHOT_ROWS ? slow->count : KW_SNAPSHOT_ROWS;
+    kw_str_resp_array(out, shown);
+    for (size_t i = 0; i < shown; i++) kw_slowlog_entry_print_named(out, RESP, executions, requests[i].entry);
+}
+
+/* Appends a map from the ID of each primary to the key accesses per second in its slots. */
+static void put_shard_rates(struct kw_str *out, const struct kw_admin_snapshot *snapshot) {
+    const struct kw_topology *topology = snapshot->topology;
+    double *rates = kw_calloc(snapshot->node_count + 1, sizeof(*rates));
+    size_t count = 0;
+    for (unsigned slot = 0; topology && snapshot->hot.rates && slot < KW_SLOT_COUNT; slot++) {
+        if (topology->owner[slot] >= 0) rates[topology->owner[slot]] += snapshot->hot.rates[slot];
+    }
+    for (unsigned i = 0; i < snapshot->node_count; i++) count += rates[i] > 0;
+    kw_str_resp_map(out, RESP, count);
+    for (unsigned i = 0; topology && i < snapshot->node_count; i++) {
+        if (rates[i] > 0) kw_str_resp_named_int(out, topology->nodes[i].id, (long long)rates[i]);
+    }
+    kw_free(rates);
+}
+
 /* Appends the proxy's traffic, slow commands and hot keys. The metadata service's page shows them for all proxies. */
 static void put_traffic(struct kw_str *out, const struct kw_admin_snapshot *snapshot) {
     const struct kw_server *server = snapshot->server;
     struct kw_str warning = {0};
-    kw_str_resp_map(out, RESP, 14 + KW_TLS_EXPIRY_FIELDS);
+    kw_str_resp_map(out, RESP, 16 + KW_TLS_EXPIRY_FIELDS);
     kw_str_resp_named_int(out, "warning_priority", kw_executions_warning(server->executions, &warning));
     kw_str_resp_named_text(out, "warning", warning.len ? warning.data : "");
     kw_str_deinit(&warning);
@@ -149,9 +200,11 @@ static void put_traffic(struct kw_str *out, const struct kw_admin_snapshot *snap
     kw_str_resp_text(out, "culprits");
     kw_executions_print_clients(server->executions, KW_SNAPSHOT_ROWS, RESP, out);
     kw_str_resp_text(out, "slow");
-    kw_str_resp_array(out, snapshot->slow.count);
-    for (size_t i = 0; i < snapshot->slow.count; i++)
-        kw_slowlog_entry_print_named(out, RESP, server->executions, &snapshot->slow.entries[i]);
+    put_slow_requests(out, snapshot);
+    kw_str_resp_text(out, "errors");
+    kw_error_log_print(&snapshot->errors, 2 * (size_t)KW_SNAPSHOT_ROWS, kw_clock_us(), out);
+    kw_str_resp_text(out, "shard_rates");
+    put_shard_rates(out, snapshot);
 }
 
 static void put_shard(struct kw_str *out, const struct kw_admin_snapshot *snapshot, int primary) {

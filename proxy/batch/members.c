@@ -74,6 +74,7 @@ static KW_NOINLINE void record_transaction(const struct kw_batch *batch, struct 
     worker->stats.txn_errors += req->reply_type == '-';
     kw_stats_time(&worker->stats, req->plan.cmd, total_us);
     kw_stats_command(&worker->stats, req->plan.cmd, total_us, req->reply_type == '-');
+    if (req->reply_type == '-') kw_worker_count_failed_request(worker, req);
     kw_slowlog_observe(worker, req, total_us);
     const struct kw_txn_summary summary = {.ran = true, .distributed = is_distributed, .attempts = 1};
     kw_txn_advice_sample(worker, &kw_queued_txn_of(req)->job.program, &summary, total_us);

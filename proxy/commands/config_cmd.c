@@ -392,6 +392,7 @@ void kw_config_cmd_rewrite(struct kw_command_call *call) {
 
 static void reset_visit(struct kw_worker *worker, void *context KW_UNUSED) {
     kw_stats_deinit(&worker->stats);
+    kw_error_log_deinit(&worker->errors);
     kw_executions_reset(worker->server->executions);
     kw_hot_keys_reset(&worker->hot_keys, kw_worker_now_us(worker));
     struct kw_script *script;

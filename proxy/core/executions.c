@@ -26,9 +26,11 @@
 #include "lua/scripts/embedded.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
+#include "proxy/core/sender.h"
 #include "proxy/core/worker.h"
 
 enum { SENDERS = 512, PROBES = 8, EXECUTIONS = 2048, NAME_SIZE = KW_SCRIPT_TITLE_SIZE, PREFIX_DEPTH = 2 };
+enum { SAME_STALL_US = 2000 * 1000 }; /* a node's log is read within this time */
 enum { WINDOW_S = 60, SLOW_SCRIPT_US = 100 * 1000, QUEUED_COMMANDS_MAX = 16, SMALL_BYTES = 16 * 1024 };
 /* A command is worth a warning if it has run this often, and for this share, of the last few seconds. Two calls are
  * enough if they took half of that time. */
@@ -44,6 +46,8 @@ struct origin {
     char prefix[KW_KEY_PREFIX_SIZE];
     char user[NAME_SIZE];                     /* or several, separated by spaces */
     char script[NAME_SIZE], title[NAME_SIZE]; /* the digest or function name, and the name in its comment */
+    struct kw_sender client;                  /* of the slowest recent request */
+    uint64_t client_at_us, client_took_us;
 };
 
 struct sender {
@@ -69,6 +73,7 @@ struct execution {
     bool is_rechecked;
     bool is_nested; /* a script or a module has called it */
     char node[KW_TOPO_ADDR_SIZE];
+    char key[NAME_SIZE]; /* the first one, as stored */
 };
 
 struct kw_executions {
@@ -122,8 +127,7 @@ static void copy_name(char out[NAME_SIZE], struct kw_arg name) {
     kw_printable_copy(out, NAME_SIZE, name);
 }
 
-/* Returns the position of the first key, or 0. The last arguments may be missing. */
-static size_t first_key(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+size_t kw_executions_first_key(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     if (kw_command_runs_script(cmd)) return argc > 3 && !kw_arg_equals(argv[2], "0") ? 3 : 0;
     if (cmd->first_key > 0) return (size_t)cmd->first_key < argc ? (size_t)cmd->first_key : 0;
     struct kw_key_positions keys;
@@ -154,8 +158,8 @@ static void read_title(struct kw_arg logged, char title[NAME_SIZE]) {
     }
 }
 
-/* Fills in what the arguments tell. Reads only those of their bytes that a node logs. */
-static struct kw_execution_id identify(struct origin *origin, const struct kw_arg *full, size_t argc) {
+/* Fills in what the arguments tell, and `key_name` unless it is NULL. Reads only the bytes that a node logs. */
+static struct kw_execution_id identify(struct origin *origin, const struct kw_arg *full, size_t argc, char *key_name) {
     KW_ASSERT(argc > 0 && argc <= KW_EXECUTION_ARGS);
     if (argc > KW_WRAPPED_CALL_ARG + 2 &&
         kw_command_runs_script(kw_command_resolve((struct kw_arg[]){logged_part(full[0])}, 1)) &&
@@ -178,8 +182,9 @@ static struct kw_execution_id identify(struct origin *origin, const struct kw_ar
         read_title(argv[1], origin->title);
     else if (is_script)
         copy_name(origin->script, argv[1]);
-    size_t key = first_key(cmd, argv, argc);
+    size_t key = kw_executions_first_key(cmd, argv, argc);
     if (key) kw_key_prefix(argv[key], PREFIX_DEPTH, origin->prefix);
+    if (key && key_name) copy_name(key_name, argv[key]);
     return (struct kw_execution_id){origin->operation, key ? hash_of(full[key]) : 0, 0};
 }
 
@@ -206,8 +211,15 @@ static size_t read_command(struct kw_arg *frames, struct kw_arg argv[KW_EXECUTIO
     return argc;
 }
 
-static void remember(struct kw_worker *worker, const struct origin *origin, const struct kw_script *script,
+/* Requests of the same kind wait for the slow one. They were sent after it, so it has taken the longest. */
+static bool is_likelier_cause(const struct origin *known, uint64_t at_us, uint64_t took_us) {
+    if (known->client_at_us + SAME_STALL_US < at_us) return true;
+    return took_us > known->client_took_us && at_us + SAME_STALL_US >= known->client_at_us;
+}
+
+static void remember(struct kw_worker *worker, const struct origin *origin, const struct kw_request *req,
                      bool any_prefix) {
+    const struct kw_script *script = req->plan.script;
     struct senders *senders = &worker->server->executions->senders[worker->index];
     uint64_t hash = origin->operation ^ kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT, origin->prefix), origin->user);
     uv_mutex_lock(&senders->lock);
@@ -224,6 +236,11 @@ static void remember(struct kw_worker *worker, const struct origin *origin, cons
             kw_shebang_title(script->text.data, script->text.len, row->origin.title);
     }
     row->at_us = kw_worker_now_us(worker);
+    if (req->pipeline && is_likelier_cause(&row->origin, row->at_us, row->at_us - req->start_us)) {
+        kw_sender_set(&row->origin.client, req->pipeline);
+        row->origin.client_at_us = row->at_us;
+        row->origin.client_took_us = row->at_us - req->start_us;
+    }
     uv_mutex_unlock(&senders->lock);
 }
 
@@ -251,13 +268,13 @@ static KW_NOINLINE struct kw_execution_id remember_commands(struct kw_worker *wo
         struct origin origin;
         size_t argc = read_command(&frames, argv, i == req->plan.skipped_replies);
         if (argc == 0) break;
-        id = identify(&origin, argv, argc);
+        id = identify(&origin, argv, argc, NULL);
         name_client_command(&origin, req);
         if (req->pipeline) copy_name(origin.user, kw_arg_of(kw_pipeline_client.user(req->pipeline)));
-        remember(worker, &origin, req->plan.script, false);
+        remember(worker, &origin, req, false);
         if (!is_spread || !req->plan.script || !req->plan.script->hop_digest[0]) continue;
         origin.operation = hash_of(kw_arg_of(req->plan.script->hop_digest)); /* the script that its hops run */
-        remember(worker, &origin, req->plan.script, true);
+        remember(worker, &origin, req, true);
     }
     return id;
 }
@@ -315,6 +332,14 @@ static void add_user(char list[NAME_SIZE], const char *user) {
     memcpy(list + len + 1, user, strlen(user) + 1);
 }
 
+static void add_sender(struct origin *found, const struct origin *other) {
+    add_user(found->user, other->user);
+    if (!is_likelier_cause(found, other->client_at_us, other->client_took_us)) return;
+    found->client = other->client;
+    found->client_at_us = other->client_at_us;
+    found->client_took_us = other->client_took_us;
+}
+
 /* Completes an origin with what the workers know. */
 static struct origin find_senders(struct kw_executions *all, const struct origin *logged) {
     struct origin found = *logged;
@@ -326,7 +351,7 @@ static struct origin find_senders(struct kw_executions *all, const struct origin
             if (!row->origin.cmd) continue; /* its operation can be 0, like that of an empty script */
             if (!row->any_prefix && strcmp(row->origin.prefix, logged->prefix) != 0) continue;
             if (found.user[0])
-                add_user(found.user, row->origin.user);
+                add_sender(&found, &row->origin);
             else
                 found = row->origin;
         }
@@ -392,7 +417,8 @@ void kw_executions_add(struct kw_executions *all, const char *node, uint64_t wal
                        const struct kw_arg *argv, size_t argc, bool is_nested) {
     static struct kw_log_limit limit;
     struct origin logged;
-    struct execution run = {.id = identify(&logged, argv, argc), .wall_s = wall_s, .us = us, .is_nested = is_nested};
+    struct execution run = {.wall_s = wall_s, .us = us, .is_nested = is_nested};
+    run.id = identify(&logged, argv, argc, run.key);
     if (wall_s + WINDOW_S <= kw_clock_wall_us() / 1000000) return;
     /* The module's commands only wrap others, which the node logs too. */
     if (!logged.cmd || kw_command_is_hidden(logged.cmd->name, logged.cmd->name_len)) return;
@@ -466,7 +492,7 @@ uint64_t kw_executions_of_script(struct kw_executions *all, const char *name, ui
 /* ---- Ranking */
 
 struct total {
-    const struct execution *example;
+    const struct execution *example, *longest;
     uint64_t calls, us, max_us;
 };
 
@@ -489,7 +515,9 @@ static struct total *rank(const struct kw_executions *all, unsigned window_s, si
         if (!total->example || strlen(run->origin.user) > strlen(total->example->origin.user)) total->example = run;
         total->calls++;
         total->us += run->us;
-        if (run->us > total->max_us) total->max_us = run->us;
+        if (run->us < total->max_us) continue;
+        total->max_us = run->us;
+        total->longest = run;
     }
     qsort(totals, *count, sizeof(*totals), longest_first);
     return totals;
@@ -514,7 +542,7 @@ static void print_ranking(struct kw_executions *all, bool with_internal, size_t 
     kw_str_resp_array(out, count);
     for (const struct total *total = totals; total < totals + count; total++) {
         const struct origin *origin = &total->example->origin;
-        kw_str_resp_map(out, resp, 9);
+        kw_str_resp_map(out, resp, 10 + KW_SENDER_FIELDS);
         kw_str_resp_named_text(out, "command", origin->cmd->name);
         kw_str_resp_named_text(out, "script", script_name(origin));
         kw_str_resp_named_text(out, "user", origin->user);
@@ -524,6 +552,8 @@ static void print_ranking(struct kw_executions *all, bool with_internal, size_t 
         kw_str_resp_named_int(out, "execution_us", (long long)total->us);
         kw_str_resp_named_int(out, "max_us", (long long)total->max_us);
         kw_str_resp_named_int(out, "id", total->example->kind);
+        kw_str_resp_named_text(out, "key", total->longest->key);
+        kw_sender_print(total->longest->origin.client.id ? &total->longest->origin.client : &origin->client, out);
     }
     uv_mutex_unlock(&all->lock);
     kw_free(totals);

@@ -11,6 +11,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 
+struct kw_command;
 struct kw_executions;
 struct kw_request;
 struct kw_worker;
@@ -26,6 +27,9 @@ struct kw_execution_id {
 struct kw_executions *kw_executions_new(unsigned worker_count);
 void kw_executions_free(struct kw_executions *all);
 void kw_executions_reset(struct kw_executions *all);
+
+/* Returns the position of a command's first key, or 0. The last arguments may be missing. */
+size_t kw_executions_first_key(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /* Notes the sender of a slow request, and marks its slots. Runs on the worker's thread. */
 struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct kw_request *req);

@@ -15,6 +15,7 @@
 
 enum {
     PERIOD_US = 30 * 1000 * 1000,
+    LOAD_STEP_US = 5 * 1000 * 1000,
     NAME_MAX_BYTES = 256, /* longer names with the same prefix and slot count as one */
     SAMPLES_MIN = 2,      /* a single sample is noise */
 };
@@ -29,6 +30,11 @@ struct kw_hot_period {
     struct kw_sketch keys;
     uint64_t samples;
     uint32_t slots[KW_SLOT_COUNT]; /* samples */
+};
+
+/* A minute's average would take too long to show which shard has become busy. */
+struct kw_hot_load {
+    uint32_t slots[2][KW_SLOT_COUNT]; /* the samples of the current step and the previous one, by the step's parity */
 };
 
 /* ---- sampling ---- */
@@ -54,6 +60,8 @@ static void next_period(struct kw_hot_keys *hot) {
 
 void kw_hot_keys_deinit(struct kw_hot_keys *hot) {
     for (size_t i = 0; i < KW_ARRAY_LEN(hot->periods); i++) next_period(hot);
+    kw_free(hot->load);
+    hot->load = NULL;
 }
 
 void kw_hot_keys_reset(struct kw_hot_keys *hot, uint64_t now_us) {
@@ -66,6 +74,9 @@ void kw_hot_keys_tick(struct kw_hot_keys *hot, uint64_t now_us) {
         next_period(hot);
         if (hot->since_us < period * PERIOD_US) hot->since_us = period * PERIOD_US;
     }
+    uint64_t step = now_us / LOAD_STEP_US, steps = step - hot->now_us / LOAD_STEP_US;
+    for (uint64_t i = 0; hot->load && i < steps && i < 2; i++)
+        memset(hot->load->slots[(step - i) % 2], 0, sizeof(hot->load->slots[0]));
     hot->now_us = now_us;
 }
 
@@ -88,6 +99,8 @@ static void record_sample(struct kw_hot_keys *hot, const struct kw_arg *key, int
     memcpy(item.name, key->data, len);
     period->samples++;
     period->slots[item.slot]++;
+    if (!hot->load) hot->load = kw_calloc(1, sizeof(*hot->load));
+    hot->load->slots[hot->now_us / LOAD_STEP_US % 2][item.slot]++;
     uint32_t samples = kw_sketch_add(&period->keys, &item, sizeof(item.slot) + len, hash_of(&item, len));
     if (samples >= SAMPLES_MIN) hot->signals |= KW_HOT_SAMPLED;
 }
@@ -132,7 +145,17 @@ static void add_sketch(struct kw_table *rows, const struct kw_sketch *sketch) {
     }
 }
 
+static void add_rates(struct kw_hot_keys_ranking *ranking, const struct kw_hot_keys *hot) {
+    uint64_t span_us = LOAD_STEP_US + hot->now_us % LOAD_STEP_US;
+    if (span_us > hot->now_us - hot->since_us) span_us = hot->now_us - hot->since_us;
+    double per_sample = KW_HOT_INTERVAL / (span_us > 1000000 ? (double)span_us / 1e6 : 1);
+    if (!ranking->rates) ranking->rates = kw_calloc(KW_SLOT_COUNT, sizeof(*ranking->rates));
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
+        ranking->rates[slot] += per_sample * (hot->load->slots[0][slot] + hot->load->slots[1][slot]);
+}
+
 void kw_hot_keys_ranking_add(struct kw_hot_keys_ranking *ranking, const struct kw_hot_keys *hot) {
+    if (hot->load) add_rates(ranking, hot);
     if (ranking->span_us < hot->now_us - hot->since_us) ranking->span_us = hot->now_us - hot->since_us;
     for (size_t i = 0; i < KW_ARRAY_LEN(hot->periods); i++) {
         const struct kw_hot_period *period = hot->periods[i];
@@ -222,5 +245,6 @@ void kw_hot_keys_ranking_deinit(struct kw_hot_keys_ranking *ranking) {
     }
     kw_table_deinit(&ranking->keys);
     kw_free(ranking->slots);
+    kw_free(ranking->rates);
     *ranking = (struct kw_hot_keys_ranking){0};
 }

@@ -27,6 +27,7 @@ struct kw_hot_keys {
     uint8_t signals;   /* enum kw_hot_signal */
     uint64_t random;
     uint64_t since_us, now_us;        /* when counting began, and the last tick */
+    struct kw_hot_load *load;         /* owned; NULL until the first sample */
     struct kw_hot_period *periods[2]; /* owned; current and previous; NULL if it has no samples */
 };
 
@@ -60,6 +61,7 @@ struct kw_hot_keys_ranking {
     uint64_t *slots; /* owned; the samples of each slot, or NULL if there are none */
     uint64_t samples;
     uint64_t span_us; /* sampling duration */
+    double *rates;    /* owned; each slot's accesses per second in the last few seconds, or NULL */
 };
 
 /* Adds a worker's samples. Call it on that worker's thread. */

@@ -197,13 +197,44 @@ static size_t pack_client_args(struct kw_str *packed, const struct kw_request *r
     return argc;
 }
 
+/* Shows a transaction as MULTI, followed by the name and the first key of each of its commands. */
+static size_t pack_transaction(struct kw_str *packed, const struct kw_request *req) {
+    struct kw_str joined = {0};
+    struct kw_arg commands = commands_of(req, &joined);
+    size_t count = 0;
+    for (uint32_t i = 0; i < req->plan.skipped_replies && count + 2 < ARGS_MAX; i++) {
+        struct kw_arg *argv = NULL;
+        unsigned database;
+        size_t argc = kw_client_command_next(&commands, &database, &argv);
+        if (argc == 0) break;
+        size_t first = kw_client_command_is_kept(req) ? 0 : kw_request_first_arg(req);
+        if (first >= argc) first = 0;
+        struct kw_arg *args = argv + first;
+        argc -= first;
+        const struct kw_command *cmd = kw_command_resolve(args, argc);
+        bool has_stored_names = cmd && req->plan.ns && !kw_client_command_is_kept(req);
+        char *names = has_stored_names ? kw_name_rule_restore_keys(cmd, args, argc) : NULL;
+        size_t key = cmd ? kw_executions_first_key(cmd, args, argc) : 0;
+        pack(packed, args[0].data, args[0].len, ARG_BYTES_MAX);
+        if (key) pack(packed, args[key].data, args[key].len, ARG_BYTES_MAX);
+        count += key ? 2 : 1;
+        kw_free(names);
+        kw_free(argv);
+    }
+    kw_str_deinit(&joined);
+    return count;
+}
+
 static void describe_args(struct kw_slowlog_entry *entry, const struct kw_request *req) {
     size_t before = entry->packed.len;
     /* Show a split command as its first part, and a streamed or very large one by name only. */
     if (!req->has_call && req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
     if (req->frame.chunk && !req->frame.rest.bytes && !req->attempt.is_streamed) {
         bool may_be_rewritten = (req->plan.ns || kw_client_command_is_kept(req)) && !req->has_call;
-        entry->argc = may_be_rewritten ? pack_client_args(&entry->packed, req) : pack_args(&entry->packed, req);
+        if (req->plan.skipped_replies > 1 && !req->fence.kind && !req->has_call)
+            entry->argc = pack_transaction(&entry->packed, req);
+        else
+            entry->argc = may_be_rewritten ? pack_client_args(&entry->packed, req) : pack_args(&entry->packed, req);
     }
     if (entry->argc) return;
     entry->packed.len = before;

@@ -48,7 +48,8 @@ struct kw_histogram kw_stats_all_times(const struct kw_stats *stats) {
 }
 
 void kw_stats_rejected(struct kw_stats *stats, const struct kw_command *cmd) {
-    row_for(stats, cmd->id)->rejected++;
+    stats->rejections++;
+    if (cmd) row_for(stats, cmd->id)->rejected++;
 }
 
 static void count_error(struct kw_stats *stats, const char *name, size_t len, uint64_t count) {
@@ -167,8 +168,9 @@ static void advance(struct kw_stats_history *history, uint64_t now_us) {
 
 void kw_stats_history_record(struct kw_stats_history *history, struct kw_stats *stats, uint64_t now_us) {
     struct kw_traffic *before = &stats->in_history;
-    if (stats->requests == before->commands && stats->error_replies == before->errors) return;
-    struct kw_traffic now = {stats->requests, stats->error_replies, kw_stats_all_times(stats)};
+    uint64_t commands = stats->requests + stats->rejections; /* so that errors are a part of the commands */
+    if (commands == before->commands && stats->error_replies == before->errors) return;
+    struct kw_traffic now = {commands, stats->error_replies, kw_stats_all_times(stats)};
     uv_mutex_lock(&history->lock);
     advance(history, now_us);
     history->open.commands += now.commands - before->commands;

@@ -72,6 +72,7 @@ struct kw_stats {
     uint64_t clients, blocked, tracking, subscribed, watching, inflight, parked; /* set only in a sum */
     uint64_t links;
     uint64_t pool_bytes;
+    uint64_t rejections; /* commands that did not run, which `requests` leaves out */
 };
 
 /* Frees the memory and zeroes the counters, which can then be used again. */
@@ -88,6 +89,7 @@ static inline void kw_stats_time(struct kw_stats *stats, const struct kw_command
 const char *kw_stats_family_name(unsigned family);
 /* Returns the combined histogram of all families. */
 struct kw_histogram kw_stats_all_times(const struct kw_stats *stats);
+/* Counts a command that was rejected before it ran. `cmd` is NULL if it is unknown. */
 void kw_stats_rejected(struct kw_stats *stats, const struct kw_command *cmd);
 /* Counts an error reply, which starts with "-NAME ". */
 void kw_stats_error(struct kw_stats *stats, const char *reply, size_t len);

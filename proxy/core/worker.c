@@ -2,6 +2,7 @@
 #include "proxy/core/worker.h"
 
 #include "base/alloc.h"
+#include "proxy/core/request.h"
 
 enum { READ_CHUNK = 64 * 1024, PAUSE_US = 500 * 1000 /* a worker reads the clock ten times per second */ };
 
@@ -36,4 +37,16 @@ KW_INLINE bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc) {
     worker->argv = grown;
     worker->argv_cap = argc * 2;
     return true;
+}
+
+void kw_worker_count_error(struct kw_worker *worker, const struct kw_pipeline *pipeline, const struct kw_command *cmd,
+                           struct kw_arg reply) {
+    kw_stats_error(&worker->stats, reply.data, reply.len);
+    kw_error_log_add(&worker->errors, pipeline, cmd, reply, kw_worker_now_us(worker));
+}
+
+KW_NOINLINE void kw_worker_count_failed_request(struct kw_worker *worker, const struct kw_request *req) {
+    char head[160];
+    size_t len = kw_outq_peek(&req->reply, head, sizeof(head));
+    if (len) kw_worker_count_error(worker, req->pipeline, req->plan.cmd, (struct kw_arg){head, len});
 }

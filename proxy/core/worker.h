@@ -16,6 +16,7 @@
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/topology/topology.h"
+#include "proxy/core/error_log.h"
 #include "proxy/core/hot_keys.h"
 #include "proxy/core/routing.h"
 #include "proxy/core/server.h"
@@ -151,7 +152,14 @@ struct kw_worker {
     struct kw_coalescer *coalescer; /* see request/send/coalesce.h */
     struct kw_slowlog *slowlog;
     struct kw_stats stats;
+    struct kw_error_log errors;
 };
+
+/* Counts an error reply to a client, as in kw_error_log_add(). */
+void kw_worker_count_error(struct kw_worker *worker, const struct kw_pipeline *pipeline, const struct kw_command *cmd,
+                           struct kw_arg reply);
+/* Does the same for the reply that a request holds. */
+void kw_worker_count_failed_request(struct kw_worker *worker, const struct kw_request *req);
 
 /* Makes the loop run another iteration without waiting for I/O. Use it after queuing output from a timer. */
 static inline void kw_worker_wake(struct kw_worker *worker) {

@@ -29,8 +29,8 @@ static void reject_exec(struct kw_session *session, const struct kw_str *reply) 
 
 void kw_admission_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply) {
     struct kw_worker *worker = session->worker;
-    kw_stats_error(&worker->stats, reply->data, reply->len);
-    if (cmd) kw_stats_rejected(&worker->stats, cmd);
+    kw_worker_count_error(worker, &session->pipeline, cmd, (struct kw_arg){reply->data, reply->len});
+    kw_stats_rejected(&worker->stats, cmd);
     if (cmd && cmd->traits & KW_TRAIT_EXEC &&
         (kw_resp_is_error(reply->data, reply->len, "ERR") || kw_resp_is_error(reply->data, reply->len, "LOADING") ||
          kw_resp_is_error(reply->data, reply->len, "NOPERM") || kw_resp_is_error(reply->data, reply->len, "BUSY"))) {

@@ -30,7 +30,7 @@ void kw_dispatch_local_run(const struct kw_call *call) {
         uint64_t total_us = timed ? kw_clock_us() - start_us : 0;
         if (timed) kw_slowlog_observe_call(&session->pipeline, cmd, call->argv, call->argc, total_us, failed);
         kw_stats_command(&worker->stats, cmd, 0, failed);
-        if (failed) kw_stats_error(&worker->stats, out.data, out.len);
+        if (failed) kw_worker_count_error(worker, &session->pipeline, cmd, (struct kw_arg){out.data, out.len});
         kw_handler_send_reply(session, &out);
     }
     kw_str_deinit(&worker->scratch);

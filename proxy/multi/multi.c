@@ -308,7 +308,7 @@ static bool queue(const struct kw_call *call) {
     }
     if (!ok) {
         txn->dirty = true;
-        kw_stats_error(&session->worker->stats, reply.data, reply.len);
+        kw_worker_count_error(session->worker, &session->pipeline, cmd, (struct kw_arg){reply.data, reply.len});
         kw_stats_rejected(&session->worker->stats, cmd);
     }
     if (ok) kw_str_resp_simple(&reply, "QUEUED");
@@ -349,7 +349,7 @@ static bool add_token_checks(struct kw_session *session) {
     }
     kw_str_resp_error(&error, "%s %s",
                       txn->implicit ? "ERR" : "EXECABORT Transaction discarded because of:", reason.data);
-    kw_stats_error(&session->worker->stats, error.data, error.len);
+    kw_worker_count_error(session->worker, &session->pipeline, NULL, (struct kw_arg){error.data, error.len});
     if (!txn->implicit) kw_watch_release(&session->pipeline);
     kw_handler_send_reply(session, &error);
     kw_str_deinit(&error);
@@ -518,7 +518,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
     struct kw_str reply = {0};
     if (txn->dirty) {
         kw_str_resp_error(&reply, "EXECABORT Transaction discarded because of previous errors.");
-        kw_stats_error(&session->worker->stats, reply.data, reply.len);
+        kw_worker_count_error(session->worker, &session->pipeline, cmd, (struct kw_arg){reply.data, reply.len});
         kw_watch_release(&session->pipeline);
     } else if (has_failed_watch(session)) {
         kw_str_resp_null_array(&reply, kw_session_resp(session));

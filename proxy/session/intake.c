@@ -141,7 +141,8 @@ static KW_NOINLINE void protocol_error(struct kw_session *session, const char *t
     req->delivery.closes_client = true;
     kw_request_enqueue(&session->pipeline, req);
     kw_request_reply_error(worker, req, "ERR Protocol error: %s", text);
-    kw_stats_error(&worker->stats, "-ERR", 4);
+    kw_worker_count_failed_request(worker, req);
+    kw_stats_rejected(&worker->stats, NULL);
     kw_log(KW_LOG_VERBOSE, "Protocol error from client id=%llu: %s", (unsigned long long)session->pipeline.id, text);
     kw_reply_queue_complete(worker, req);
 }

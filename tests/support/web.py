@@ -95,13 +95,35 @@ class Browser:
         return self.run("document.querySelector(%r)?.innerText" % selector) or ""
 
     def wait_text(self, selector, *parts):
-        harness.wait_until(lambda: all(part in self.text(selector) for part in parts), 60, "%s to show %r" % (selector, parts))
+        try:
+            harness.wait_until(lambda: all(part in self.text(selector) for part in parts), 60, "%s to show %r" % (selector, parts))
+        except harness.WaitTimeout:
+            print(self.text("body"), self.page_errors())
+            raise
+
+    def rows(self, section):
+        """Returns the rows of a section's table, each as a dict from the column's title to the cell's text."""
+        cells = "[...tr.cells].map((td) => [td.dataset.label, td.innerText.trim()])"
+        return [dict(row) for row in self.run("[...document.querySelectorAll('%s tbody tr')].map((tr) => %s)" % (section, cells))]
+
+    def press(self, key):
+        for kind in ("keyDown", "keyUp"):
+            self.call("Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode={"Tab": 9, "Enter": 13}[key],
+                      text="\r" if key == "Enter" else "")
+
+    def keep(self, name):
+        """Saves a screenshot if SCREENSHOT_DIR is set."""
+        if "SCREENSHOT_DIR" in os.environ:
+            self.screenshot(os.path.join(os.environ["SCREENSHOT_DIR"], name + ".png"))
+
+    def resize(self, width):
+        self.call("Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=width < 600)
 
     def open(self, url, width=1360, scheme="light"):
         self.call("Page.navigate", url="about:blank")
         harness.wait_until(lambda: not self.text("#who"), 60, "the previous page to unload")
         self.events.clear()
-        self.call("Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=width < 600)
+        self.resize(width)
         self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
         self.call("Page.navigate", url=url)
         self.wait_text("#who", "version")

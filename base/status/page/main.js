@@ -1,7 +1,7 @@
 // Fetches status.json every two seconds while the page is visible, and redraws the panels that have changed.
 import { narrowToNode, readModel } from "./model.js";
 import * as panels from "./panels.js";
-import { clock, counted, duration, html } from "./view.js";
+import { clock, counted, duration, html, update } from "./view.js";
 
 const POLL_MS = 2000;
 const FIRST_POLLS_MS = [500, 500, 500]; // a metadata node polls the proxies only while the page is open
@@ -24,13 +24,8 @@ function chartView() {
   return { span, pointer, width: charts.clientWidth };
 }
 
-// Skips the redraw while text in the panel is selected, so that a key can be copied.
 function draw(id) {
-  const shown = find(`#${id} > div`);
-  const selection = getSelection();
-  if (!model || (!selection.isCollapsed && shown.contains(selection.anchorNode))) return;
-  const fresh = html("div", {}, panels[id](narrowToNode(model, chosenNode()), chartView()));
-  if (!fresh.isEqualNode(shown)) shown.replaceChildren(...fresh.childNodes);
+  if (model) update(find(`#${id} > div`), html("div", {}, panels[id](narrowToNode(model, chosenNode()), chartView())));
 }
 
 function showVerdict(tone, text) {
@@ -53,13 +48,22 @@ function drawAll() {
   find("#who").textContent = `${who} · version ${model.version} · up ${duration(model.now - model.started)}`;
   showVerdict(tone, { good: "Healthy", warn: counted(model.problems.length, "warning"), bad: model.unavailable ? "Down" : "Degraded" }[tone]);
   find("main").classList.toggle("of-node", Boolean(chosenNode()));
+  find("main").classList.toggle("of-unknown-node", Boolean(chosenNode()) && !narrowToNode(model, chosenNode()).node);
   Object.keys(panels).forEach(draw);
+}
+
+function showStale(isStale) {
+  const notice = find("#stale");
+  const text = isStale ? `Out of date: ${model.atProxy ? "this proxy" : "this metadata node"} has not responded since ${clock(model.now)}. The page shows the state at that time.` : "";
+  find("main").classList.toggle("stale", Boolean(isStale));
+  notice.hidden = !isStale;
+  if (notice.textContent !== text) notice.textContent = text;
 }
 
 async function refresh() {
   const response = await fetch(SOURCE, { signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
   const status = response?.ok && await response.json().catch(() => null);
-  find("main").classList.toggle("stale", !status);
+  showStale(!status && model);
   if (status) {
     model = readModel(status, model);
     drawAll();

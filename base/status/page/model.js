@@ -26,7 +26,7 @@ function readCluster(cluster, serviceShards, previousNodes) {
   const shards = cluster.shards
     .sort((a, b) => a.shard - b.shard)
     .map(({ shard, primary, slots }) => (
-      { number: shard, color: hue(shard - 1), ranges: slots, primary: nodes.find((node) => node.id === primary) }));
+      { identity: shard, number: shard, color: hue(shard - 1), ranges: slots, primary: nodes.find((node) => node.id === primary) }));
   for (const node of nodes) node.shard = shards.find((shard) => shard.primary.id === (node.primary || node.id));
   const rank = (node) => 2 * (node.shard?.number ?? SLOTS) + (node.role === "replica");
   nodes.sort((a, b) => rank(a) - rank(b) || byAddress(a, b));
@@ -61,7 +61,7 @@ function readHot(lists, shards) {
     const id = `${row.slot} ${row.stored}`;
     const { rate, share } = merged.get(id) ?? { rate: 0, share: 0 };
     const shard = shards.find(({ ranges }) => ranges.some(([first, last]) => first <= row.slot && row.slot <= last));
-    merged.set(id, { ...row, shard, rate: rate + row.per_second, share: share + row.uses / total });
+    merged.set(id, { ...row, identity: id, shard, rate: rate + row.per_second, share: share + row.uses / total });
   }
   return highest([...merged.values()], "share");
 }
@@ -71,6 +71,36 @@ function readCulprits(reports) {
   const rows = reports.flatMap((report) => report.culprits).sort((a, b) => a.user.length - b.user.length);
   const users = (id) => new Set(rows.filter((row) => row.id === id && row.user).flatMap((row) => row.user.split(" ")));
   return highest([...new Map(rows.map((row) => [row.id, { ...row, user: [...users(row.id)].join(" ") }])).values()], "execution_us");
+}
+
+const HANDSHAKE = /^client(\|(setinfo|setname|info|id|capa|maint_notifications))?$/;
+
+// Client libraries try CLIENT subcommands and RESP3 when they connect, and send a script again after NOSCRIPT.
+const isRoutine = ({ code, command }) =>
+  ["NOSCRIPT", "NOPROTO"].includes(code) || (["ERR", "NOPERM"].includes(code) && HANDSHAKE.test(command));
+
+// Sums the proxies' counts, and keeps the newest example. Errors that applications notice come first.
+function readErrors(reports) {
+  const rows = reports.flatMap((report) => report.errors ?? []).sort((a, b) => a.age_ms - b.age_ms);
+  return [...Map.groupBy(rows, ({ code, command }) => `${code} ${command}`)]
+    .map(([identity, same]) => (
+      { ...same[0], identity, routine: isRoutine(same[0]), count: sum(same, (row) => row.count), recent: sum(same, (row) => row.recent) }))
+    .sort((a, b) => a.routine - b.routine || b.count - a.count);
+}
+
+// A request that has run slowly explains those that have waited for it, although they are newer.
+function readSlow({ now }, reports) {
+  const blame = (entry) => (now - entry.timestamp < 60 ? entry["execution-microseconds"] : 0);
+  return reports
+    .flatMap((report) => report.slow.map((entry) => ({ ...entry, identity: `${report.id} ${entry.id}`, isCause: blame(entry) > 0 })))
+    .sort((a, b) => blame(b) - blame(a) || b.timestamp - a.timestamp)
+    .slice(0, ROWS);
+}
+
+// A proxy of an older release reports no rates, and the sum would be too low.
+function addShardRates(shards, reports) {
+  const isKnown = reports.length > 0 && reports.every((report) => report.shard_rates);
+  for (const shard of shards) shard.rate = isKnown ? sum(reports, (report) => report.shard_rates[shard.primary.id] ?? 0) : NaN;
 }
 
 const CERTIFICATE_WARNING_S = 14 * 86400; // as in the alert KeywayCertificateExpiring
@@ -120,14 +150,38 @@ function readOperation({ kind, step, detail }, nodes) {
   return { kind, step, fields, transfers, remarks };
 }
 
+// The service leaves out its own messages about a replaced primary, because this one covers them.
+function failoverProblem({ shard, address, in_sync: inSync }, replaced) {
+  const outcome = `The failover of shard ${shard} succeeded: ${address} replaced ${replaced}, which is still down.`;
+  const risk = inSync.length ? "" : " The shard has no in-sync replica now, so it cannot fail over again.";
+  return [risk ? "bad" : "warn", `${outcome}${risk} Start that node. If it is gone for good, run \`keyway-cli node remove ${replaced}\`, and add a replica.`];
+}
+
+// Only a metadata node hears from all proxies. A registration outlives its proxy by several seconds.
+function proxyProblem({ atProxy, service, reports_complete: isComplete, silentProxies }, explained) {
+  if (atProxy || !service.status.attached) return null;
+  if (!service.proxies.length) return ["bad", "No proxy is registered, so applications cannot connect. Start a proxy."];
+  if (!isComplete) return null;
+  const addresses = silentProxies.map(({ address }) => address);
+  if (addresses.length === service.proxies.length) return ["bad", `No proxy is responding (${listed(addresses)}), so applications probably cannot connect. Start a proxy, or check its network.`];
+  const others = addresses.filter((address) => !explained.has(address));
+  return others.length > 0 && ["warn", `Proxy not responding: ${listed(others)}. Its clients must use another proxy, and its traffic is missing here.`];
+}
+
+const listed = (names) => names.slice(0, 5).join(", ") + (names.length > 5 ? " …" : "");
+
 // Returns a list of [severity, message], most severe first.
-function findProblems({ unready, service, nodes, served, advice, reports, certificates }) {
+function findProblems(model) {
+  const { unready, service, nodes, served, advice, reports, certificates } = model;
   const culprit = !service?.status.culprit && highest([...reports], "warning_priority")[0]?.warning;
-  const advised = advice.find((row) => row.state === "advised" && row.per_second > 0);
-  const named = (list) => list.slice(0, 5).map((node) => node.address).join(", ") + (list.length > 5 ? " …" : "");
+  const advised = advice.find((row) => row.state === "advised" && row.per_second > 0 && row.fix.startsWith("keyway-cli "));
+  const named = (list) => listed(list.map((node) => node.address));
   // A host's notice replaces the messages about its stopped processes, but never the one about unavailable slots.
   const hosts = service?.status.host_notices ?? [];
   const explained = new Set(hosts.flatMap((host) => host.processes).filter(({ state }) => state === "down").map(({ address }) => address));
+  const failovers = (service?.shards ?? []).flatMap((shard) =>
+    (shard.replaced ?? []).filter((address) => !explained.has(address)).map((address) => failoverProblem(shard, address)));
+  for (const address of (service?.shards ?? []).flatMap((shard) => shard.replaced ?? [])) explained.add(address);
   const notices = (state, tone) => hosts.filter((host) => host.state === state).map((host) => [tone, host.notice]);
   const down = nodes.filter((node) => (node.failed || node.reachable === 0) && !node.loading && !explained.has(node.address));
   const absent = service?.status.members.filter((member) => isAbsent(member) && !explained.has(member.address));
@@ -137,9 +191,12 @@ function findProblems({ unready, service, nodes, served, advice, reports, certif
     return short.length && ["warn", `${problem} on ${named(short)}. ${fix}`];
   };
   return [
-    unready && ["bad", `Not ready: ${unready}.`],
+    unready && unready !== "no leader" && ["bad", `Not ready: ${unready}.`],
+    service?.status.leader === 0 && ["bad", "The metadata service has no leader, so failover and locks are unavailable. Start a majority of its nodes."],
     nodes.length && served < SLOTS && ["bad", `No working primary for ${counted(SLOTS - served, "slot")}. Run \`keyway-cli doctor\`.`],
     ...notices("down", "bad"),
+    ...failovers,
+    service && proxyProblem(model, explained),
     ...(service?.status.shard_problems ?? []).map((text) => ["bad", text]),
     ...(service?.status.failed_safety_steps ?? []).map((text) => ["bad", text]),
     ...(service?.status.problems ?? []).map((text) => ["bad", text]),
@@ -150,18 +207,17 @@ function findProblems({ unready, service, nodes, served, advice, reports, certif
     down.length && ["warn", `Unreachable or failed: ${named(down)}.`],
     unlinked.length && ["warn", `Replication link down: ${named(unlinked)}.`],
     service === null && ["warn", "The metadata service is unreachable. Locks and automatic failover may be unavailable."],
-    service?.status.leader === 0 && !unready && ["warn", "The metadata service has no leader. Locks and automatic failover are unavailable."],
-    absent?.length && ["warn", "A metadata node is unreachable."],
+    absent?.length && ["warn", `Metadata node unreachable: ${listed(absent.map(({ id, address }) => `${id} (${address})`))}.`],
     shortage("memory_high", "Memory usage is above two-thirds of `maxmemory`", "Add a shard, or raise the limit."),
     shortage("cpu_high", "CPU usage is above two-thirds of a core", "If this load is typical, add a shard."),
     shortage("disk_low", "Disk space is low", "Free up space, or enlarge the disk."),
     certificateProblem(certificates, "warn"),
     culprit && ["warn", culprit],
-    advised && ["warn", `Operations on \`${advised.keys}\` are slow because they span slots. Run \`${advised.fix}\`.`],
+    advised && ["warn", `Operations on \`${advised.keys}\` are slow because they span slots. ${advised.reason} Run \`${advised.fix}\`.`],
     ...(service?.status.warnings ?? []).map((text) => ["warn", text]),
     // The other gaps have warnings of their own, or are the choice of an application.
     ...(service?.status.durability_gaps ?? []).filter(({ kind }) => ["no-lease", "max-loss", "old-proxy"].includes(kind)).map(({ text }) => ["warn", text]),
-  ].filter(Boolean);
+  ].filter(Boolean).sort(([a], [b]) => (b === "bad") - (a === "bad"));
 }
 
 // A member's format level is known only while it is connected.
@@ -175,6 +231,7 @@ export function narrowToNode(model, address) {
   const { service, memoryScan: scan } = model;
   return {
     ...model,
+    address,
     node,
     nodes: node && !node.shard ? [node] : ofShard(model.nodes),
     hotKeys: ofShard(model.hotKeys),
@@ -188,6 +245,7 @@ export function narrowToNode(model, address) {
 export function readModel(status, previous) {
   const reports = status.reports.filter((report) => report?.history);
   const cluster = readCluster(status.cluster, status.service?.shards ?? [], previous?.nodes ?? []);
+  addShardRates(cluster.shards, reports);
   const model = {
     ...status,
     ...cluster,
@@ -201,7 +259,9 @@ export function readModel(status, previous) {
     culprits: readCulprits(reports),
     certificates: readCertificates(status, reports),
     memoryScan: readMemoryScan(status.service?.memory),
-    slow: highest(reports.flatMap((report) => report.slow), "timestamp"),
+    slow: readSlow(status, reports),
+    errors: readErrors(reports),
+    silentProxies: status.reports_complete ? status.service.proxies.filter(({ id }) => !reports.some((report) => report.id === id)) : [],
     operations: (status.service?.operations ?? []).map((operation) => readOperation(operation, cluster.nodes)),
   };
   return { ...model, unavailable: model.nodes.length ? SLOTS - model.served : 0, problems: findProblems(model) };

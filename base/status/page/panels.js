@@ -8,34 +8,76 @@ import {
 const shardMark = (shard) => (shard ? [swatch(shard.color), shard.number] : "–");
 const shardNumber = ({ shard }) => shard > 0 && shardMark({ number: shard, color: hue(shard - 1) });
 const nodeLink = (address) => html("a", { href: `#${new URLSearchParams({ node: address })}` }, address);
+const nothing = (model, text) => empty(model.reports.length ? text : "Unknown, because no proxy has reported.");
 const noService = (model) =>
   empty(model.service === null ? "The metadata service is unreachable." : "This proxy does not use the metadata service.");
 
 // Warnings from the metadata service put `commands` in backticks.
 export const problems = (model) => model.problems.map(([tone, text]) =>
-  html("p", { class: `card state ${tone}` }, html("span", {}, text.split("`").map((part, i) => (i % 2 ? literal(part) : part)))));
+  html("p", { class: `card state ${tone}`, "data-key": text.slice(0, 40) }, html("span", {}, text.split("`").map((part, i) => (i % 2 ? literal(part) : part)))));
+
+// Returns the errors per second that applications notice.
+function noticedErrors({ history: [now], errors: rows }) {
+  const all = sum(rows, (row) => row.recent);
+  return all ? (now?.errors * sum(rows, (row) => (row.routine ? 0 : row.recent))) / all : now?.errors;
+}
+
+// A primary that is down reports nothing, so the others give only a lower bound.
+function total({ shards }, field, format) {
+  const known = shards.map(({ primary }) => primary[field]).filter((value) => value >= 0);
+  if (!known.length) return format(NaN);
+  return (known.length < shards.length ? "≥ " : "") + format(sum(known, (value) => value));
+}
 
 export function figures(model) {
   const now = model.history[0] ?? {};
-  const up = model.nodes.filter((node) => node.up).length;
+  const share = (label, list) => {
+    const up = list.filter((node) => node.up).length;
+    return [label, `${up} of ${list.length}`, up < list.length];
+  };
   return [
     ["Commands/s", amount(now.commands)],
     ["p99 latency", micros(now.p99)],
-    ["Errors/s", amount(now.errors), now.errors > now.commands / 100],
+    ["Errors/s", amount(now.errors), noticedErrors(model) > now.commands / 100],
     ["Clients", integer(model.reports.length ? sum(model.reports, (report) => report.clients) : NaN)],
-    ["Nodes up", `${up} of ${model.nodes.length}`, up < model.nodes.length],
-    ["Memory", bytes(sum(model.shards, ({ primary }) => Math.max(primary.memory, 0)))],
+    ["Keys", total(model, "key_count", (count) => (count < 1e6 ? integer(count) : amount(count)))],
+    ["Memory", total(model, "memory", bytes)],
+    share("Shards up", model.shards.map(({ primary }) => primary)),
+    share("Replicas up", model.nodes.filter(({ role }) => role === "replica")),
   ].map(([label, value, alarming]) =>
     html("p", { class: "card" }, html("small", {}, label), html("strong", { class: alarming ? "bad" : "" }, value)));
 }
 
 export function slots(model) {
   if (!model.shards.length) return empty("No cluster topology is available.");
-  return [ring(model), table(model.shards,
-    ["Shard", "", shardMark],
-    ["Primary", "fill", ({ primary }) => (primary.up ? primary.address : state("bad", `${primary.address} ${primary.loading ? "loading" : "down"}`))],
-    ["Slots", "number", ({ primary }) => integer(primary.slots)],
-    ["Share", "number", ({ primary }) => percent(primary.slots / SLOTS)])];
+  const highest = Math.max(...model.shards.map(({ rate }) => rate));
+  return [
+    ring(model),
+    table(model.shards,
+      ["Shard", "", shardMark],
+      ["Primary", "fill wrap", ({ primary }) => (primary.up ? primary.address : state("bad", `${primary.address} ${primary.loading ? "loading" : "down"}`))],
+      ["Slots", "number wide", ({ primary }) => integer(primary.slots)],
+      ["Requests/s", "number", ({ rate, color }) => [amount(rate), highest > 0 && bar(rate / highest, color)]]),
+    note(`Sampled ${model.atProxy ? "on this proxy" : "on all proxies"}. A command counts once per key.`),
+  ];
+}
+
+// A name does not tell which of an application's hosts has sent a command, so the address is shown too.
+const sender = (name, address, user) => [
+  name && html("p", {}, literal(name)),
+  html("p", {}, address || (!name && "–")),
+  user && user !== "default" && html("p", { class: "muted" }, "user ", literal(user)),
+];
+
+export function errors(model) {
+  if (!model.errors.length) return nothing(model, "No errors.");
+  return table(model.errors,
+    ["Code", "", (row) => html("b", { class: row.routine ? "muted" : "bad" }, literal(row.code))],
+    ["Command", "clip", (row) => literal(row.command.replace("|", " ").toUpperCase() || "–")],
+    ["Count", "number", (row) => integer(row.count)],
+    ["Latest message", "fill wrap", (row) => [literal(row.message), row.routine && html("p", { class: "muted" }, "Client libraries usually handle this one.")]],
+    ["Latest sender", "sender", (row) => sender(row.client_name, row.client_address, row.user)],
+    ["Age", "number", (row) => duration(row.age_ms / 1000)]);
 }
 
 // Errors have their own chart, because on the scale of the commands even a serious error rate is a flat line.
@@ -50,12 +92,19 @@ export const traffic = (model, chart) => [
 ];
 
 export function failover(model) {
+  if (model.service === null) return html("p", { class: "empty warn" }, "The metadata service is unreachable, so failover may be unavailable.");
   if (!model.service) return noService(model);
-  if (!model.service.shards?.length) return empty("No cluster is attached.");
-  return table(model.service.shards,
+  if (!model.service.status.attached) return empty("No cluster is attached.");
+  if (!model.service.shards.length) return empty("This node belongs to no shard.");
+  const isUp = (address) => model.nodes.find((one) => one.address === address)?.up !== false;
+  const tone = (shard) => {
+    if (shard.down || model.service.status.leader === 0) return "bad";
+    return shard.can_fail_over ? "good" : "warn";
+  };
+  return table(model.service.shards.map((shard) => ({ ...shard, identity: shard.shard, ready: shard.in_sync.filter(isUp) })),
     ["Shard", "", shardNumber],
-    ["In-sync replicas", "list", ({ in_sync: list }) => (list.length ? list.map((address) => html("span", {}, nodeLink(address))) : "none")],
-    ["If the primary crashes", "fill wrap", (shard) => state(shard.in_sync.length && !shard.blocked ? "good" : "warn", shard.on_crash)]);
+    ["In-sync replicas", "list", ({ ready }) => (ready.length ? ready.map((address) => html("span", {}, nodeLink(address))) : "none")],
+    ["If the primary crashes", "fill wrap", (shard) => state(tone(shard), shard.on_crash)]);
 }
 
 export function hosts(model) {
@@ -66,7 +115,7 @@ export function hosts(model) {
   const entry = (process) => html("p", {}, port(process), process.shard > 0 && html("small", {}, ` shard ${process.shard}`),
     !["up", "unknown"].includes(process.state) && html("span", { class: tone(process.state) }, ` ${process.state}`));
   const withRole = (role) => (host) => host.processes.filter((process) => process.role === role).map(entry);
-  return table(rows,
+  return table(rows.map((host) => ({ ...host, identity: host.host })),
     ["Host", "", (host) => host.host],
     ["State", "", (host) => state(tone(host.state), host.state)],
     ["Primaries", "wide", withRole("primary")],
@@ -90,14 +139,15 @@ const fullness = (node) => flagged(node.memory_high, node.maxmemory > 0 ? percen
 const cpuUsage = (node) => flagged(node.cpu_high, node.cpu_percent >= 0 ? `${node.cpu_percent}%` : "–");
 const freeDisk = (node) => flagged(node.disk_low, bytes(node.disk_free));
 
-export function node({ node: shown }) {
+export function node({ node: shown, address = "" }) {
   const back = html("a", { href: "#", class: "muted" }, "Back to the cluster");
-  if (!shown) return html("h2", {}, "This node is not in the cluster.", back);
+  if (!shown) return html("h2", {}, html("span", {}, "Node ", literal(address), " is not in the cluster."), back);
   const facts = [
     ["State", nodeState(shown)],
     ["Role", shown.role],
     ["Shard", shardMark(shown.shard)],
     shown.role === "replica" ? ["Lag", bytes(shown.lag)] : ["Slots", integer(shown.slots)],
+    ["Shard's requests/s", amount(shown.shard?.rate)],
     ["Memory", bytes(shown.memory)],
     ["Memory limit", shown.maxmemory ? bytes(shown.maxmemory) : "none"],
     ["CPU", cpuUsage(shown)],
@@ -114,11 +164,11 @@ export function node({ node: shown }) {
 }
 
 export function culprits(model) {
-  if (!model.culprits.length) return empty("None detected.");
+  if (!model.culprits.length) return nothing(model, "None detected.");
   return table(model.culprits,
     ["Command", "fill wrap", (row) => literal(`${row.command} ${row.script}`)],
-    ["Keys", "clip", (row) => literal(row.keys || "–")],
-    ["User", "clip", (row) => literal(row.user || "–")],
+    ["Keys", "sender", (row) => [literal(row.key || row.keys || "–"), row.key && row.key !== row.keys && html("p", { class: "muted" }, "of ", literal(row.keys))]],
+    ["Sender", "sender", (row) => sender(row.client_name, row.client_address, row.user)],
     ["Node", "wide", (row) => nodeLink(row.node)],
     ["Calls", "number wide", (row) => integer(row.calls)],
     ["Longest", "number wide", (row) => micros(row.max_us)],
@@ -199,18 +249,18 @@ export function events(model) {
 }
 
 export function crossSlot(model) {
-  if (!model.advice.length) return empty("None detected.");
+  if (!model.advice.length) return nothing(model, "None detected.");
   const tones = { colocated: "good", moving: "good", advised: "warn" };
-  return table(model.advice,
+  return table(model.advice.map((row) => ({ ...row, identity: row.keys })),
     ["Keys", "clip wrap", (row) => literal(row.keys)],
     ["Per second", "number wide", (row) => amount(row.per_second)],
     ["Average", "number wide", (row) => micros(row.total_us ? row.total_us / row.commands : NaN)],
     ["State", "wide", (row) => state(tones[row.state] ?? "muted", row.state)],
-    ["Details", "fill wrap", (row) => [row.reason, row.fix && [" To co-locate the keys, use ", literal(row.fix)]]]);
+    ["Details", "fill wrap", (row) => [row.reason, row.fix.startsWith("keyway-cli ") && [" To co-locate the keys, use ", literal(row.fix)]]]);
 }
 
-function hot(rows, name, barClasses) {
-  if (!rows.length) return empty("None detected.");
+function hot(model, rows, name, barClasses) {
+  if (!rows.length) return nothing(model, "None detected.");
   return table(rows, name,
     ["Shard", "", (row) => shardMark(row.shard)],
     ["", barClasses, (row) => bar(row.share / rows[0].share, row.shard?.color)],
@@ -218,19 +268,19 @@ function hot(rows, name, barClasses) {
     ["Accesses/s", "number", (row) => amount(row.rate)]);
 }
 
-export const hotKeys = (model) => hot(model.hotKeys,
+export const hotKeys = (model) => hot(model, model.hotKeys,
   ["Key", "fill", (row) => [row.database > 0 && html("small", {}, `db ${row.database} `), literal(row.key)]], "wide");
-export const hotSlots = (model) => hot(model.hotSlots, ["Slot", "", (row) => row.slot], "fill");
+export const hotSlots = (model) => hot(model, model.hotSlots, ["Slot", "", (row) => row.slot], "fill");
 
 // A script's name replaces its text or digest.
 const slowCommand = ({ script, arguments: [name, ...rest] }) => [name, ...(script ? [script, ...rest.slice(1)] : rest)].join(" ");
 
 export function slow(model) {
-  if (!model.slow.length) return empty("The slow log is empty.");
+  if (!model.slow.length) return nothing(model, "The slow log is empty.");
   return table(model.slow,
-    ["Command", "fill", (entry) => [literal(slowCommand(entry)),
+    ["Command", "fill", (entry) => [entry.isCause && html("b", { class: "warn" }, "Cause: "), literal(slowCommand(entry)),
       entry["blocked-by"] && html("p", { class: "muted wrap" }, `Waited for ${entry["blocked-by"]}`)]],
-    ["Client", "clip wide", ({ client: [address, name] }) => (name ? literal(name) : address)],
+    ["Client", "sender", ({ client: [address, name] }) => sender(name, address)],
     ["Duration", "number", (entry) => micros(entry.microseconds)],
     ["Execution", "number wide", (entry) => micros(entry["execution-microseconds"] || NaN)],
     ["Node", "number wide", (entry) => micros(entry["node-microseconds"])],
@@ -260,8 +310,9 @@ export function proxies(model) {
     .sort(byAddress);
   if (!rows.length) return empty("No proxies are registered.");
   const processes = model.service?.hosts.flatMap((host) => host.processes) ?? [];
-  const health = ({ address, report, idle_ms: idle, virtual_ip: virtualIp }) => {
+  const health = ({ id, address, report, idle_ms: idle, virtual_ip: virtualIp }) => {
     if (processes.some((process) => process.address === address && process.state === "down")) return state("bad", "unreachable");
+    if (model.silentProxies.some((proxy) => proxy.id === id)) return state("bad", "not responding");
     return report || idle >= 0 ? state("good", virtualIp ? "up, virtual IP" : "up") : state("muted", "unknown");
   };
   return table(rows,

@@ -25,12 +25,45 @@ export function literal(text) {
   return html("code", { title: shown }, shown);
 }
 
-// Each column is [title, classes, cell function], or false to omit it.
+// Each column is [title, classes, cell function], or false to omit it. A row's `identity` lets update() follow it.
 export function table(rows, ...columns) {
   const shown = columns.filter(Boolean);
-  const line = (row) => html("tr", {}, shown.map(([, classes, cell]) => html("td", { class: classes }, cell(row))));
+  const line = (row) => html("tr", { "data-key": row.identity ?? row.id ?? row.address ?? row.name ?? "" },
+    shown.map(([title, classes, cell]) => html("td", { class: classes, "data-label": title }, cell(row))));
   const titles = shown.map(([title, classes]) => html("th", { class: classes, scope: "col" }, title));
   return html("table", {}, html("thead", {}, html("tr", {}, titles)), html("tbody", {}, rows.map(line)));
+}
+
+// ---- updating in place, so that the focus, the selection and the scroll position survive
+
+const keyOf = (node) => `${node.nodeName} ${node.dataset?.key ?? ""}`;
+const isInUse = (node) => node.contains(document.activeElement) || (!getSelection().isCollapsed && node.contains(getSelection().anchorNode));
+
+function updateNode(shown, fresh) {
+  if (shown.isEqualNode(fresh)) return shown;
+  if (shown.nodeType === Node.TEXT_NODE) return Object.assign(shown, { data: fresh.data });
+  for (const { name } of [...shown.attributes].filter((old) => !fresh.hasAttribute(old.name))) shown.removeAttribute(name);
+  for (const { name, value } of fresh.attributes) {
+    if (name === "style") shown.style.cssText = value; // the Content-Security-Policy forbids setting the attribute
+    else if (shown.getAttribute(name) !== value) shown.setAttribute(name, value);
+  }
+  update(shown, fresh);
+  return shown;
+}
+
+// Gives `shown` the same children as `fresh`. A node that moves loses the focus, so the others move around that one.
+export function update(shown, fresh) {
+  const unused = Map.groupBy(shown.childNodes, keyOf);
+  const wanted = [...fresh.childNodes].map((node) => {
+    const old = unused.get(keyOf(node))?.shift();
+    return old ? updateNode(old, node) : node;
+  });
+  for (const node of [...unused.values()].flat()) node.remove();
+  const kept = wanted.filter((node) => node.parentNode === shown);
+  const anchor = wanted.indexOf(kept.find(isInUse) ?? kept[0]);
+  if (anchor < 0) shown.append(...wanted);
+  for (let i = anchor - 1; i >= 0; i--) if (wanted[i].nextSibling !== wanted[i + 1] || wanted[i].parentNode !== shown) wanted[i + 1].before(wanted[i]);
+  for (let i = anchor + 1; anchor >= 0 && i < wanted.length; i++) if (wanted[i - 1].nextSibling !== wanted[i]) wanted[i - 1].after(wanted[i]);
 }
 
 // ---- numbers; undefined, NaN and negative values mean unknown

@@ -30,7 +30,8 @@ void kw_async_end(struct kw_worker *worker, struct kw_request *req) {
 void kw_async_finish(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply) {
     kw_async_end(worker, req);
     kw_stats_command(&worker->stats, req->plan.cmd, kw_worker_now_us(worker) - req->start_us, reply->data[0] == '-');
-    if (reply->data[0] == '-') kw_stats_error(&worker->stats, reply->data, reply->len);
+    if (reply->data[0] == '-')
+        kw_worker_count_error(worker, req->pipeline, req->plan.cmd, (struct kw_arg){reply->data, reply->len});
     kw_request_reply_text(worker, req, reply->data, reply->len);
     if (req->has_call && req->plan.flags & KW_REQF_LOCAL)
         kw_slowlog_observe(worker, req, kw_worker_now_us(worker) - req->start_us);

@@ -133,12 +133,6 @@ static KW_NOINLINE void complete_part(struct kw_worker *worker, struct kw_reques
 
 /* ---- Completing and emitting */
 
-static KW_NOINLINE void record_error(struct kw_worker *worker, const struct kw_request *req) {
-    char head[64];
-    size_t len = kw_outq_peek(&req->reply, head, sizeof(head));
-    if (len) kw_stats_error(&worker->stats, head, len);
-}
-
 static KW_INLINE void record_stats(struct kw_worker *worker, struct kw_request *req) {
     const struct kw_command *cmd = req->plan.cmd;
     if (KW_UNLIKELY(!cmd || (req->plan.flags & KW_REQF_LOCAL))) return;
@@ -146,7 +140,7 @@ static KW_INLINE void record_stats(struct kw_worker *worker, struct kw_request *
     bool failed = req->reply_type == '-';
     kw_stats_time(&worker->stats, cmd, total_us);
     kw_stats_command(&worker->stats, cmd, total_us, failed);
-    if (KW_UNLIKELY(failed)) record_error(worker, req);
+    if (KW_UNLIKELY(failed)) kw_worker_count_failed_request(worker, req);
     if (KW_UNLIKELY(req->plan.flags & KW_REQF_SCRIPT)) kw_script_call_count(worker, req);
     kw_slowlog_observe(worker, req, total_us);
 }

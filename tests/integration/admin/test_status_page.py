@@ -13,6 +13,7 @@ import urllib.parse
 import docs
 import harness
 import meta_harness
+import pytest
 from harness import free_port, wait_until
 from meta_harness import SECRET
 from monitored import LOGIN, MonitoredTest, page_url, port_of
@@ -50,6 +51,7 @@ class Deployment(MonitoredTest):
 
     # ---- status page
 
+    @pytest.mark.browser
     def test_page_is_live_and_shows_hostile_names_as_text(self):
         c, waiter = self.client(), self.client()
         page = self.open(self.port)
@@ -79,6 +81,7 @@ class Deployment(MonitoredTest):
             self.assertEqual(requested_ports, {port})
         self.assertEqual(page.run("try { document.body.innerHTML = '<b>' } catch (e) { e.name }"), "TypeError")
 
+    @pytest.mark.browser
     def test_page_fits_a_phone_in_light_and_dark(self):
         self.client().pipeline([("GET", "long" * 60)] * 500)
         backgrounds = set()
@@ -89,6 +92,7 @@ class Deployment(MonitoredTest):
             backgrounds.add(page.run("getComputedStyle(document.body).backgroundColor"))
         self.assertEqual(len(backgrounds), 2)
 
+    @pytest.mark.browser
     def test_cross_slot_advice_is_readable_on_a_phone(self):
         c = self.client()
         for n in range(100):
@@ -111,6 +115,7 @@ class Deployment(MonitoredTest):
         powers = ["1 µs", "10 µs", "100 µs", "1 ms", "10 ms", "100 ms", "1 s", "10 s"]
         self.assertEqual(latency, powers[powers.index(latency[0]) :][: max(len(latency), 2)])
 
+    @pytest.mark.browser
     def test_page_shows_migration_progress(self):
         source, target = (self.cluster.primary_of(shard) for shard in range(2))
         record = "move ready total=400 moved=100 left=0 keys=7 paused=yes %s>%s:100-399" % (source.id, target.id)
@@ -120,6 +125,7 @@ class Deployment(MonitoredTest):
         self.open(port_of(leader)).wait_text("#operations", "25%", "100 of 400 slots", "%s → %s" % (source.addr, target.addr))
         self.assertEqual(Scrape(port_of(leader), LOGIN)("keyway_meta_slots_to_move"), 300)
 
+    @pytest.mark.browser
     def test_page_is_degraded_without_failover_and_down_without_a_primary(self):
         cluster, meta = harness.Cluster(1), meta_harness.MetaCluster(1, {"metrics-port": free_port()})
         self.addCleanup(cluster.stop)
@@ -133,6 +139,7 @@ class Deployment(MonitoredTest):
         page.wait_text("#verdict", "Down")
         page.wait_text("body", "No working primary for 16,384 slots")
 
+    @pytest.mark.browser
     def test_page_shows_one_banner_for_a_dead_host(self):
         hosts = ThreeHosts()
         self.addCleanup(hosts.close)
@@ -164,6 +171,7 @@ class Deployment(MonitoredTest):
         self.assertLess(gap[1], line[0])
         self.assertEqual(page.page_errors(), [])
 
+    @pytest.mark.browser
     def test_page_reports_unreachable_shards_and_stopped_proxy(self):
         port = free_port()
         proxy = harness.Proxy(["127.0.0.1:%d" % free_port()], {"metrics-port": port})
@@ -277,6 +285,7 @@ class OverTls(unittest.TestCase):
         cls.addClassCleanup(cls.proxy.stop)
         cls.servers = {cls.port: cls.proxy, port_of(cls.meta.nodes[0]): cls.meta.nodes[0]}
 
+    @pytest.mark.browser
     def test_browser_needs_only_the_read_only_login(self):
         page = Browser()
         self.addCleanup(page.close)
