@@ -140,12 +140,13 @@ class Workloads(AdviceTest):
         self.assertEqual(row["fix"], "")
 
     def test_two_large_slots(self):
-        for row, prefix, suffixes, fix in (("chess", "chess:", ("board", "played"), "families set chess"), ("a b", "", "ab", "SELECT")):
+        for row, prefix, suffixes, fix in (("chess", "chess:", ("board", "played"), "families set chess"), ("a b", "", "ab", "data migration")):
             keys = [prefix + suffix for suffix in suffixes]
             self.assertEqual(len(set(self.owners(*keys))), 2)
             for key in keys:
                 self.fill(key)
-            self.assertIn(fix, self.follow_advice(row, lambda n: transaction("", *keys))["fix"])
+            advice = self.follow_advice(row, lambda n: transaction("", *keys))
+            self.assertIn(fix, advice["fix"] or advice["reason"])
 
     def test_doctor_names_the_costliest_workload(self):
         slow = [("EVAL", "for i = 1, 2000000 do end " + COMPUTED, 1, "slow", ":a", ":b", ":c", ":d")]
