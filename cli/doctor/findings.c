@@ -174,7 +174,7 @@ static const struct fault_texts {
     [KW_FAULT_BIG_KEY] =
         {"big-key", "is a very large key", "are very large keys",
          "Reading all of a large key blocks every other client of its shard, and so can DEL. Use UNLINK instead. A "
-         "migration copies it in parts while clients use it, but it always stays on one shard."},
+         "migration copies the built-in types in parts while clients use them, but a key always stays on one shard."},
     [KW_FAULT_LIMITER] =
         {"limiter-without-ttl", "looks like a rate limit counter but has no TTL",
          "look like rate limit counters but have no TTL",

@@ -611,6 +611,13 @@ static void add_row(struct kw_learner *learner, struct entry *const *entries, si
         snprintf(row.fix, sizeof(row.fix), "keyway-cli families set %.*s '{%.*s}%s'", len, prefix.data, len,
                  prefix.data, rest);
     }
+    /* A queue and its jobs look just like two boards and their players, if all of them have one prefix. */
+    if (row.verdict == KW_VERDICT_SHARED_KEYS && workload.has_fan_in) {
+        size_t used = strlen(row.reason);
+        snprintf(row.reason + used, sizeof(row.reason) - used,
+                 " That suits a job queue. For leaderboards and their players, split the shared keys instead, as "
+                 "in " SPLIT_RECIPE ".");
+    }
     if (is_advised) absorb_nested(learner, &row, prefix, entries + samples, count - samples);
     insert_row(learner, &row);
 }

@@ -33,7 +33,7 @@ struct list {
 static struct {
     struct kw_cli_naming naming;
     struct kw_import_shards shards;
-    unsigned long long keys, bytes;
+    unsigned long long keys, bytes, unmeasured;
     struct {
         unsigned long long keys, bytes;
     } databases[KW_DATABASES_MAX]; /* in Keyway */
@@ -96,6 +96,7 @@ void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count) {
     for (unsigned i = 0; i < count; i++) {
         redisReply *type = kw_import_source_reply(keys[i]), *bytes = kw_import_source_reply(keys[i]);
         add_key(keys[i], kw_redis_reply_string(type), (unsigned long long)kw_redis_reply_int(bytes, 0));
+        found.unmeasured += kw_redis_reply_is(bytes, REDIS_REPLY_ERROR);
         freeReplyObject(type);
         freeReplyObject(bytes);
     }
@@ -279,6 +280,10 @@ int kw_import_preview_run(struct kw_import_job *job) {
     if (good && kw_import_phase_inspect_all(job, KW_IMPORT_COPY)) {
         (void)printf("The import would copy %llu key%s, about %s. Nothing has been changed.\n", found.keys,
                      KW_CLI_PLURAL(found.keys), kw_cli_format_bytes(size, found.bytes));
+        if (found.unmeasured > 0)
+            (void)printf("Warning: The source rejected MEMORY USAGE for %llu key%s, so all sizes here are too low. "
+                         "Allow that command.\n",
+                         found.unmeasured, KW_CLI_PLURAL(found.unmeasured));
         print_shards();
         print_databases(job);
         print_queues(queues, queue_count);

@@ -44,6 +44,8 @@ class ImportDatabases(harness.ProxyTest):
         in_database(self.source, 1, "SET", "session", 1)
         self.assertRegex(self.run_import(0, "--dry-run"), r"(?s)confined to one shard:\n  Database 1: 1 key.*'databases-spread'")
         self.assertNotIn("databases-spread", self.run_import(0, "--dry-run", "--db", 1, "--into", 0))
+        self.source("ACL", "SETUSER", "default", "-memory")
+        self.assertIn("rejected MEMORY USAGE for 2 keys", self.run_import(0, "--dry-run"))
 
     @pytest.mark.core
     def test_switch_is_refused_before_the_copy_if_the_source_cannot_cut_over(self):

@@ -453,6 +453,12 @@ static void test_applications_without_a_prefix_get_their_own_advice(void **state
     assert_null(kw_learner_row(learner, 3));
 }
 
+static void test_a_family_for_shared_keys_names_the_alternative(void **state KW_UNUSED) {
+    population = 1000;
+    run(unknown_queue, 50, 12);
+    assert_non_null(strstr(assert_first_row("work:*", KW_VERDICT_SHARED_KEYS)->reason, "split the shared keys"));
+}
+
 static void test_advice_is_a_remedy_that_can_work(void **state) {
     static const char *const one_slot = "keyway-cli families set chess '{chess}:*'", *const database = "";
     const struct {
@@ -629,6 +635,7 @@ int main(void) {
         cmocka_unit_test_setup(test_other_workloads_are_never_moved, start_over),
         cmocka_unit_test_setup(test_each_prefix_gets_one_stable_answer, start_over),
         cmocka_unit_test_setup(test_advice_is_a_remedy_that_can_work, start_over),
+        cmocka_unit_test_setup(test_a_family_for_shared_keys_names_the_alternative, start_over),
         cmocka_unit_test_setup(test_advice_ends_once_the_slots_are_on_one_shard, start_over),
         cmocka_unit_test_setup(test_applications_without_a_prefix_get_their_own_advice, start_over),
         cmocka_unit_test_setup(test_rows_have_the_totals_of_the_last_minute, start_over),
