@@ -178,9 +178,10 @@ def test_proxy_dies(deployment, load):
     assert load.finish() == []
 
     def parts():
-        return [key for node in deployment.cluster.nodes for key in node("KEYS", "keyway:{*}part:*") if node("PTTL", key) == -1]
+        return [key for node in deployment.cluster.nodes for key in node("KEYS", "keyway:{*}part:*")]
 
-    wait_until(lambda: not parts(), 30, "every record and marker to be deleted, or to get a lifetime")
+    # A recovery leaves tombstones and markers, which a primary keeps for 30 seconds.
+    wait_until(lambda: not parts(), 90, "every record, marker and tombstone to be deleted")
 
 
 def test_primary_dies(deployment, load):
