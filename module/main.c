@@ -37,6 +37,7 @@
 #include "module/marks/seal_primary.h"
 #include "module/marks/seal_replica.h"
 #include "module/migration/migrate_ticket.h"
+#include "module/mover/draft_sources.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
 #include "module/proxies/broadcasts.h"
@@ -97,6 +98,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
 static void forget_copies(void) {
     kw_family_move_reset();
     kw_followed_keys_stop();
+    kw_draft_sources_forget();
     kw_transfer_forget(KW_TEXT(""));
 }
 
@@ -139,6 +141,7 @@ static void on_timer(rm_context *context) {
     kw_field_expiry_tick(context);
     kw_used_databases_tick();
     kw_followed_keys_tick();
+    kw_draft_sources_tick();
     kw_broadcasts_tick();
     recheck_keys(false);
     kw_stable_slots_tick();

@@ -10,6 +10,7 @@ static const char *const names[KW_SHORTCUT_COUNT] = {
     [KW_SHORTCUT_BUNDLES] = "bundles",
     [KW_SHORTCUT_PREFETCHING] = "prefetching",
     [KW_SHORTCUT_DEFERRED_WRITES] = "deferred-writes",
+    [KW_SHORTCUT_DRAFTS] = "drafts",
 };
 
 static bool is_disabled[KW_SHORTCUT_COUNT];

@@ -10,6 +10,7 @@ enum kw_shortcut {
     KW_SHORTCUT_BUNDLES,         /* proxy/order/bundle.c */
     KW_SHORTCUT_PREFETCHING,     /* module/txn/hop/loop_prefetch.c */
     KW_SHORTCUT_DEFERRED_WRITES, /* module/txn/hop/prediction.c */
+    KW_SHORTCUT_DRAFTS,          /* module/txn/emulator/draft.c */
     KW_SHORTCUT_COUNT,
 };
 

@@ -9,10 +9,12 @@
 #include "cluster/txn/commit/acquisition.h"
 #include "cluster/txn/commit/attempt.h"
 #include "cluster/txn/commit/decision.h"
+#include "cluster/txn/commit/drafting.h"
 #include "cluster/txn/commit/hops.h"
 #include "cluster/txn/commit/phase.h"
 #include "cluster/txn/commit/prepare.h"
 #include "cluster/txn/commit/verification.h"
+#include "cluster/txn/steps/copy.h"
 #include "cluster/txn/steps/outcome.h"
 
 enum { RETRY_GRACE_US = 500 * 1000 }; /* covers a step and its confirmation */
@@ -53,6 +55,7 @@ void kw_txn_free(struct kw_txn *txn) {
     }
     kw_txn_program_deinit(&txn->program);
     kw_txn_state_drop_copy(txn);
+    kw_txn_state_drop_drafts(txn);
     kw_str_deinit(&txn->detail);
     kw_str_deinit(&txn->last_error);
     kw_str_deinit(&txn->reply_bytes);
@@ -117,6 +120,7 @@ static void end_phase(struct kw_txn *txn) {
     KW_ASSERT(txn->outstanding == 0 && !txn->unsent);
     switch (txn->phase) {
     case KW_PHASE_STARTING: kw_txn_attempt_start(txn); break;
+    case KW_PHASE_DRAFTING: kw_txn_drafting_end_round(txn); break;
     case KW_PHASE_READING: kw_txn_prepare_end_reading(txn); break;
     case KW_PHASE_CHECKING_READS: kw_txn_prepare_end_checking_reads(txn); break;
     case KW_PHASE_LOCKING: kw_txn_prepare_end_locking(txn); break;
@@ -154,7 +158,10 @@ static void plan_phase(struct kw_txn *txn) {
     txn->status = KW_STATUS_OK;
     txn->wait.holder_is_parked = false;
     if (must_count_attempts(txn)) txn->crash.is_possible = true;
-    kw_txn_step_plan_phase(txn);
+    if (txn->phase == KW_PHASE_DRAFTING || txn->phase == KW_PHASE_COPYING)
+        kw_txn_copy_plan(txn);
+    else
+        kw_txn_step_plan_phase(txn);
     if (!txn->unsent) end_phase(txn);
 }
 
@@ -244,6 +251,10 @@ enum kw_txn_script_state kw_txn_script_state(const struct kw_txn *txn) {
 bool kw_txn_is_locking(const struct kw_txn *txn) {
     if (txn->attempt.retry_after_release) return txn->summary.conflicts > 0;
     return txn->phase == KW_PHASE_LOCKING || kw_txn_awaits_key(txn);
+}
+
+bool kw_txn_is_drafting(const struct kw_txn *txn) {
+    return txn->phase == KW_PHASE_DRAFTING;
 }
 
 bool kw_txn_will_lock(const struct kw_txn *txn) {

@@ -103,6 +103,9 @@ bool kw_txn_withdraw(struct kw_txn *txn);
 /* Returns true while it is taking locks, waiting for them, or backing off after a conflict. */
 bool kw_txn_is_locking(const struct kw_txn *txn);
 
+/* Returns true while it copies a large value in advance. It holds no locks, and needs none for a while. */
+bool kw_txn_is_drafting(const struct kw_txn *txn);
+
 /* Returns true once the commit point has been replicated. */
 bool kw_txn_is_committed(const struct kw_txn *txn);
 

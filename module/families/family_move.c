@@ -26,6 +26,7 @@
 #include "module/lib/reply.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"
+#include "module/mover/key_changes.h"
 #include "module/mover/queued_commands.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
@@ -139,7 +140,7 @@ static void note_written_keys(rm_command *command) {
 static void note_command(rm_command *command) {
     if (found.is_applying) return;
     const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
-    if (!kw_followed_keys_may_write(info)) return;
+    if (!kw_key_changes_may_write(info)) return;
 
     if (!info || info->is_from_module)
         note_arguments(command);

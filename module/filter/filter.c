@@ -41,6 +41,7 @@
 #include "module/marks/seal_replica.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
+#include "module/mover/key_changes.h"
 #include "module/proxies/broadcasts.h"
 #include "module/proxies/library_stamp.h"
 #include "module/proxies/rejoin_grace.h"
@@ -628,4 +629,5 @@ void kw_filter_run(rm_command *command) {
         inspect((struct kw_filter_request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked,
                                            .is_large = r.is_large, .tag_connection = r.tag_connection});
     if (kw_followed_keys_owner) kw_followed_keys_note_command(command);
+    if (kw_key_changes_count > 0) kw_key_changes_note_command(command);
 }

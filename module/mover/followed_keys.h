@@ -5,7 +5,6 @@
 #pragma once
 
 #include "module/mover/transfer.h"
-#include "module/server/catalog.h"
 
 /* The owner of a session. Its functions are optional. */
 struct kw_follower {
@@ -55,9 +54,3 @@ struct kw_followed_keys_status kw_followed_keys_read(struct kw_part *part, struc
                                                      struct kw_followed_keys_mode mode);
 /* Call it with every command that leaves the filter during a session. */
 void kw_followed_keys_note_command(rm_command *command);
-
-/* Returns true if a copy must assume that the command changes its keys. `info` is NULL for an unknown command. */
-static inline bool kw_followed_keys_may_write(const struct kw_server_command *info) {
-    if (!info) return true;
-    return info->writes && !info->is_own;
-}

@@ -6,6 +6,7 @@
 #include "module/lib/reply.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"
+#include "module/mover/key_changes.h"
 #include "module/mover/queued_commands.h"
 #include "module/server/argument.h"
 #include "module/server/catalog.h"
@@ -91,7 +92,7 @@ void kw_small_keys_note_change(struct kw_text name) {
 void kw_small_keys_note_command(rm_command *command) {
     if (small.phase == STOPPED || small.is_locking) return;
     const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
-    if (!kw_followed_keys_may_write(info)) return;
+    if (!kw_key_changes_may_write(info)) return;
 
     for (int i = 1; i < rm.CommandFilterArgsCount(command); i++)
         note_change(kw_argument(command, i), kw_queued_commands_epoch);

@@ -6,6 +6,7 @@
 
 #include "module/lease/fence.h"
 #include "module/lib/reply.h"
+#include "module/mover/scores.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
 #include "module/server/clock.h"
@@ -78,44 +79,9 @@ int kw_transfer_command(rm_context *context, rm_string **argv, int argc, kw_tran
     return result;
 }
 
-static bool look_up_score(rm_key *key, struct kw_text name, double *score) {
-    rm_string *member = kw_string_new(name);
-    bool is_found = rm.ZsetScore(key, member, score) == RM_OK;
-    rm.FreeString(NULL, member);
-    return is_found;
-}
-
-/* An iterator is much cheaper than lookups, but it can start only where the score changes. */
-static bool walk_scores(rm_key *key, struct kw_text_list members, double *scores) {
-    size_t at = 0;
-    for (; at < members.count; at++) {
-        if (!look_up_score(key, members.items[at], &scores[at])) return false;
-        if (scores[at] < scores[0]) break;
-    }
-    if (at == members.count) return true;
-    bool agrees = rm.ZsetLastInScoreRange(key, -__builtin_inf(), scores[at], 0, 0) == RM_OK;
-    for (; agrees && at < members.count; at++) {
-        rm_string *member = rm.ZsetRangeCurrentElement(key, &scores[at]);
-        if (!member) return false;
-        agrees = kw_text_equals(kw_text_of(member), members.items[at]);
-        rm.FreeString(NULL, member);
-        (void)rm.ZsetRangePrev(key);
-    }
-    return agrees;
-}
-
-static bool read_scores(struct kw_text name, struct kw_text_list members, double *scores) {
-    rm_string *key_name = kw_string_new(name);
-    rm_key *key = rm.OpenKey(calling, key_name, RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS);
-    bool succeeded = key && walk_scores(key, members, scores);
-    if (key) rm.CloseKey(key);
-    rm.FreeString(NULL, key_name);
-    return succeeded;
-}
-
 struct kw_part kw_transfer_part(struct kw_arena *arena, long long budget) {
     return (struct kw_part){
-        call, 0, arena, rm.Milliseconds(), budget, .steps.arena = arena, .read_scores = read_scores};
+        call, 0, arena, rm.Milliseconds(), budget, .steps.arena = arena, .read_scores = kw_scores_read};
 }
 
 /* ---- On a target */

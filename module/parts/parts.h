@@ -60,6 +60,9 @@ struct kw_part_value {
     struct kw_part_stream_id trimmed; /* the copy has no earlier entry */
 };
 
+/* The state of a copy after a part of a value that keeps changing. */
+enum kw_part_progress { KW_PART_LOST, KW_PART_UNFINISHED, KW_PART_CAUGHT_UP };
+
 /* A keyspace event. It proves a change, but names no element. */
 struct kw_part_event {
     struct kw_text name;

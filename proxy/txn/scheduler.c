@@ -137,7 +137,7 @@ static void deliver_due_replies(struct kw_txn_run *run, const struct kw_txn_time
 }
 
 static void pass_on_turns(struct kw_txn_run *run) {
-    if (kw_txn_has_sent_releases(run->txn) || kw_txn_get_summary(run->txn)->canceled) {
+    if (kw_txn_has_sent_releases(run->txn) || kw_txn_get_summary(run->txn)->canceled || kw_txn_is_drafting(run->txn)) {
         kw_txn_queue_leave(run);
     } else if (kw_txn_is_committed(run->txn)) {
         kw_txn_queue_leave_home(run);

@@ -11,6 +11,7 @@
 
 #include <string.h>
 
+#include "cluster/txn/commit/drafting.h"
 #include "cluster/txn/commit/phase.h"
 #include "cluster/txn/state/reply.h"
 #include "cluster/txn/steps/outcome.h"
@@ -170,6 +171,10 @@ void kw_txn_attempt_start(struct kw_txn *txn) {
         kw_txn_phase_advance(txn, KW_PHASE_FINISHED);
         return;
     }
+    if (kw_txn_drafting_is_due(txn)) {
+        kw_txn_phase_advance(txn, KW_PHASE_DRAFTING);
+        return;
+    }
 
     txn->summary.distributed = kw_txn_state_has_remote_key(txn, NULL);
     if (locking == KW_TXN_LOCKING_UNKNOWN && may_need_locks(txn)) {
@@ -273,6 +278,7 @@ void kw_txn_attempt_abort(struct kw_txn *txn) {
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
     case KW_STATUS_RESERVED: kw_txn_attempt_record_conflict(txn); break;
+    case KW_STATUS_LARGE:
     case KW_STATUS_PAUSED: txn->reserve_ms = 0; break; /* a reservation could keep a blocked client from popping */
     case KW_STATUS_LATE: extend_deadline(txn); break;
     case KW_STATUS_REPLACED: kw_txn_reply_error(txn, "TRYAGAIN ", replaced); break;

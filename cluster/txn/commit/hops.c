@@ -7,6 +7,7 @@
 #include "cluster/txn/commit/hops.h"
 
 #include "cluster/slot.h"
+#include "cluster/txn/commit/drafting.h"
 #include "cluster/txn/commit/phase.h"
 #include "cluster/txn/state/reply.h"
 
@@ -79,6 +80,7 @@ void kw_txn_hops_continue(struct kw_txn *txn) {
     } else if (kw_txn_hops_try_stop(txn)) {
         kw_txn_phase_release_home_first(txn);
     } else if (txn->hops.copy) {
+        if (txn->phase != KW_PHASE_COPYING) kw_txn_drafting_offer(txn, txn->hops.copy);
         kw_txn_phase_advance(txn, KW_PHASE_COPYING);
     } else {
         start_next_hop(txn);
@@ -131,9 +133,12 @@ void kw_txn_hops_end_copying(struct kw_txn *txn) {
     struct kw_txn_copy *copy = txn->hops.copy;
     if (!kw_txn_phase_ensure_success(txn)) return;
     const struct kw_arg stored = {copy->stored.data, copy->stored.len}, expected = {copy->to.data, copy->to.len};
-    if (copy->has_part && kw_txn_cursor_has_ended(&copy->stored)) {
+    bool has_stored = copy->has_part || copy->is_local || copy->draft;
+    bool has_next_part = !copy->is_local && !copy->draft;
+    copy->draft = NULL;
+    if (has_stored && kw_txn_cursor_has_ended(&copy->stored)) {
         kw_txn_state_drop_copy(txn);
-    } else if (copy->has_part && !kw_arg_same(stored, expected)) {
+    } else if (has_stored && (!has_next_part || !kw_arg_same(stored, expected))) {
         swap(&copy->to, &copy->stored);
         copy->has_part = false;
     } else {

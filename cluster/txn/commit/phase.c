@@ -25,7 +25,7 @@ static void check_invariants(const void *object) {
     KW_ASSERT(!hops->takes_lock || hops->locked_on_demand);
     KW_ASSERT(!txn->recovering || txn->replied);
     /* Only the original coordinator starts an attempt, and each attempt commits at most once. */
-    if (phase & (PHASE(STARTING) | PHASE(LOCKING) | PHASE(BEGINNING)))
+    if (phase & (PHASE(STARTING) | PHASE(DRAFTING) | PHASE(LOCKING) | PHASE(BEGINNING)))
         KW_ASSERT(!txn->recovering && !attempt->committed);
     if (phase & (PHASE(HOPPING) | PHASE(ACQUIRING) | PHASE(CONFIRMING))) KW_ASSERT(txn->program.needs_hops);
     if (phase & PHASE(COPYING)) KW_ASSERT(txn->hops.copy);
@@ -37,7 +37,9 @@ static void check_invariants(const void *object) {
 
 static const struct kw_sm txn_sm = {
     /* A recovery starts with RESOLVING. */
-    .next[KW_PHASE_STARTING] = PHASE(STARTING) | PHASE(READING) | PHASE(LOCKING) | PHASE(BEGINNING) | PHASE(RESOLVING),
+    .next[KW_PHASE_STARTING] =
+        PHASE(STARTING) | PHASE(DRAFTING) | PHASE(READING) | PHASE(LOCKING) | PHASE(BEGINNING) | PHASE(RESOLVING),
+    .next[KW_PHASE_DRAFTING] = PHASE(DRAFTING) | PHASE(STARTING),
     .next[KW_PHASE_READING] = PHASE(READING) | PHASE(CHECKING_READS) | RELEASE,
     .next[KW_PHASE_CHECKING_READS] = PHASE(CHECKING_CLIENT) | RELEASE,
     .next[KW_PHASE_LOCKING] = PHASE(CHECKING_CLIENT) | PHASE(BEGINNING) | RELEASE,

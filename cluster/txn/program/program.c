@@ -102,6 +102,17 @@ static bool is_move(const struct kw_command *cmd) {
     return strcmp(cmd->name, "lmove") == 0 || strcmp(cmd->name, "rpoplpush") == 0 || strcmp(cmd->name, "smove") == 0;
 }
 
+/* Records where a RENAME or COPY across slots takes its value, so that a large one can be copied in advance. */
+static void note_destination(struct kw_txn_program *program, const struct kw_command *cmd, const struct kw_arg *argv,
+                             size_t argc) {
+    bool is_copy = strcmp(cmd->name, "copy") == 0, is_rename = strcmp(cmd->name, "rename") == 0;
+    if (argc < 3 || (!is_copy && !is_rename && strcmp(cmd->name, "renamenx") != 0)) return;
+    struct kw_txn_key *source = kw_txn_program_find_key(program, argv[1]);
+    if (!source || source->destination) return;
+    source->destination = kw_txn_program_find_key(program, argv[2]);
+    source->keeps_destination = is_copy ? argc == 3 : !is_rename;
+}
+
 void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_command *cmd, const struct kw_arg *argv,
                                 size_t argc) {
     struct kw_key_positions keys;
@@ -118,6 +129,7 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
         for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, argv[keys.pos[i]], use);
     }
     kw_command_keys_deinit(&keys);
+    if (emulated) note_destination(program, cmd, argv, argc);
 
     /* PFCOUNT of one key can update the key's cached cardinality. */
     bool writes = cmd->flags & KW_CMD_WRITE || cmd->serving->how == KW_SERVE_PUBLISH ||

@@ -34,6 +34,8 @@ struct kw_txn_key {
     bool declared; /* by a command, so that every coordinator of the transaction knows it */
     bool watched;  /* by the current attempt to read without locks */
     bool must_be_missing;
+    const struct kw_txn_key *destination; /* of the first RENAME or COPY of this key to another slot, or NULL */
+    bool keeps_destination;               /* that command does nothing if its destination exists */
     struct kw_queue_use queue_use;
     struct kw_arg name; /* allocated with this struct */
 };

@@ -67,6 +67,20 @@ void kw_txn_state_drop_copy(struct kw_txn *txn) {
     txn->hops.copy = NULL;
 }
 
+struct kw_txn_draft *kw_txn_state_find_draft(const struct kw_txn *txn, const struct kw_txn_key *source) {
+    struct kw_txn_draft *draft = txn->drafts;
+    while (draft && draft->source != source) draft = draft->next;
+    return draft;
+}
+
+void kw_txn_state_drop_drafts(struct kw_txn *txn) {
+    for (struct kw_txn_draft *draft; (draft = txn->drafts); kw_free(draft)) {
+        struct kw_str *strings[] = {&draft->name, &draft->version, &draft->cursor, &draft->part, &draft->next_part};
+        for (size_t i = 0; i < KW_ARRAY_LEN(strings); i++) kw_str_deinit(strings[i]);
+        txn->drafts = draft->next;
+    }
+}
+
 bool kw_txn_state_has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except) {
     unsigned home = kw_txn_shard(txn, txn->home_slot);
     for (size_t i = 0; i < txn->program.key_count; i++) {

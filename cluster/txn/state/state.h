@@ -9,12 +9,14 @@
 
 enum {
     KW_TXN_MAX_DEADLINE_MS = 16000,
+    KW_TXN_MAX_DRAFTS = 64,
     KW_TXN_RENEW_US = 100 * 1000,
     KW_TXN_HEARTBEAT_TIMEOUT_US = 400 * 1000, /* without a heartbeat, before a recovery takes over */
 };
 
 enum kw_txn_phase {
     KW_PHASE_STARTING,
+    KW_PHASE_DRAFTING,       /* copies large values between two attempts, without locks */
     KW_PHASE_READING,        /* reads optimistically, without locks */
     KW_PHASE_CHECKING_READS, /* validates the keys that were read */
     KW_PHASE_LOCKING,
@@ -43,6 +45,7 @@ enum kw_txn_status {
     KW_STATUS_RESTART,
     KW_STATUS_TOKEN, /* a first hop has stopped before a write that it could not have undone */
     KW_STATUS_WRITE, /* an attempt without locks tried to write */
+    KW_STATUS_LARGE, /* a value should be copied before it is locked */
     KW_STATUS_CONFLICT,
     KW_STATUS_RESERVED,
     KW_STATUS_AWAITED, /* a blocked client must be served between the merged requests */
@@ -74,8 +77,9 @@ struct kw_txn_step {
     struct kw_txn_call call;
     struct kw_txn_step *next; /* in the unsent list */
     unsigned shard;
-    struct kw_str slots;    /* owned uint16_t array: the slots that it locks or releases */
-    struct kw_str commands; /* owned size_t array: the batch commands that it runs */
+    struct kw_str slots;        /* owned uint16_t array: the slots that it locks or releases */
+    struct kw_str commands;     /* owned size_t array: the batch commands that it runs */
+    struct kw_txn_draft *draft; /* the one that it copies, or NULL */
 };
 
 static inline size_t kw_txn_step_slot_count(const struct kw_txn_step *step) {
@@ -172,7 +176,32 @@ struct kw_txn_copy {
     struct kw_str from, to, part; /* the part to write, and its cursors. The next read starts at `to`. */
     bool has_part;
     struct kw_str stored, next_to, next_part; /* the replies in this phase */
+    bool is_local;                            /* in this phase, the node passes the part to itself */
+    struct kw_txn_draft *draft;               /* the one that it is about to adopt, or NULL */
 };
+
+/* A large value that is copied before it is locked (module/txn/emulator/draft.c). All strings are owned. */
+struct kw_txn_draft {
+    struct kw_txn_draft *next;
+    const struct kw_txn_key *source;
+    unsigned number; /* the newest is first in the list, and they count from 1 */
+    long long bytes;
+    unsigned failures;
+    struct kw_str name, version;
+    struct kw_str cursor, part; /* the last cursor that the source has returned, and the part before it */
+    bool has_part;              /* that part is not written yet */
+    bool has_caught_up;
+    bool has_ended; /* it has been adopted or given up */
+
+    /* The current phase. */
+    enum kw_txn_status status;
+    bool has_read, is_local;
+    struct kw_str next_part;
+};
+
+static inline bool kw_txn_draft_has_first_part(const struct kw_txn_draft *draft) {
+    return draft->has_part && draft->version.len == 0;
+}
 
 /* Returns true for the last cursor of a copy. */
 static inline bool kw_txn_cursor_has_ended(const struct kw_str *cursor) {
@@ -228,6 +257,7 @@ struct kw_txn {
 
     struct kw_txn_attempt attempt;
     struct kw_txn_hops hops;
+    struct kw_txn_draft *drafts; /* owned */
     struct kw_txn_wait wait;
     struct kw_txn_crash crash;
     struct kw_txn_reply *replies; /* owned; one per command, from the current attempt */
@@ -249,6 +279,10 @@ struct kw_txn {
     bool is_aborted;        /* by `keyway-cli transactions abort` */
     bool is_outdated;       /* see kw_txn_withdraw() */
 };
+
+static inline unsigned kw_txn_draft_count(const struct kw_txn *txn) {
+    return txn->drafts ? txn->drafts->number : 0;
+}
 
 static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
     return txn->options.cluster.shard_of(txn->options.cluster.ctx, slot);
@@ -319,6 +353,11 @@ void kw_txn_state_clear_journal(struct kw_txn_hops *hops);
 
 /* Frees txn->hops.copy, if there is one. */
 void kw_txn_state_drop_copy(struct kw_txn *txn);
+
+/* Returns the draft of the key, in any state, or NULL. */
+struct kw_txn_draft *kw_txn_state_find_draft(const struct kw_txn *txn, const struct kw_txn_key *source);
+
+void kw_txn_state_drop_drafts(struct kw_txn *txn);
 
 /* Returns true if a key is neither on the home shard nor in one of the slots `except`, which may be NULL. */
 bool kw_txn_state_has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except);

@@ -12,6 +12,7 @@
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 #include "cluster/txn/state/suspicion.h"
+#include "cluster/txn/steps/copy.h"
 #include "cluster/txn/steps/segment.h"
 #include "cluster/txn/wire/error.h"
 
@@ -37,6 +38,7 @@ static enum kw_txn_status parse_status(struct kw_arg token) {
         [KW_STATUS_RESTART] = "RESTART",
         [KW_STATUS_TOKEN] = "TOKEN",
         [KW_STATUS_WRITE] = "WRITE",
+        [KW_STATUS_LARGE] = "LARGE",
         [KW_STATUS_CONFLICT] = "CONFLICT",
         [KW_STATUS_RESERVED] = "RESERVED",
         [KW_STATUS_AWAITED] = "AWAITED",
@@ -281,15 +283,6 @@ static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
     }
 }
 
-static void take_part(struct kw_txn_copy *copy, const struct kw_txn_step *step, struct kw_resp_reader *reader) {
-    if (step->call.read_only) {
-        set_text(&copy->next_to, kw_resp_take_string(reader));
-        set_text(&copy->next_part, kw_resp_take_string(reader));
-    } else {
-        set_text(&copy->stored, kw_resp_take_string(reader));
-    }
-}
-
 static void take_id(char id[KW_TXN_ID_SIZE], struct kw_arg text) {
     snprintf(id, KW_TXN_ID_SIZE, "%.*s", (int)text.len, text.data);
 }
@@ -315,7 +308,8 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
         remove_step_slots(&txn->attempt.locked, step);
         remove_step_slots(&txn->attempt.unapplied, step);
         break;
-    case KW_PHASE_COPYING: take_part(txn->hops.copy, step, reader); break;
+    case KW_PHASE_DRAFTING:
+    case KW_PHASE_COPYING: kw_txn_copy_take_reply(txn, step, reader); break;
     case KW_PHASE_ACQUIRING:
         take_id(txn->hops.nonce, kw_resp_take_string(reader));
         add_step_slots(&txn->attempt.locked, step);
@@ -410,6 +404,10 @@ static enum kw_txn_status take_fields(struct kw_txn *txn, const struct kw_txn_st
     case KW_STATUS_OK: take_success(txn, step, parts); break;
     case KW_STATUS_COMMITTED: return txn->phase == KW_PHASE_RESOLVING ? take_record(txn, reader) : status;
     case KW_STATUS_ABORTED: txn->attempt.fate = step->call.fate; break;
+    case KW_STATUS_LARGE:
+        if (txn->attempt.committed) return KW_STATUS_ERROR;
+        kw_txn_copy_take_large_keys(txn, reader);
+        break;
     case KW_STATUS_CONFLICT: take_holder(&txn->wait, reader); break;
     case KW_STATUS_LATE: txn->skew_ms = kw_resp_take_integer(reader) - txn->time.wall_ms; break;
     case KW_STATUS_RESTART:
@@ -602,6 +600,7 @@ enum kw_txn_status kw_txn_outcome_record(struct kw_txn *txn, const struct kw_txn
     if (kw_txn_status_is_contended(status)) report_conflict(txn, step);
     if (kw_txn_status_is_contended(status) || kw_txn_status_is_refused(status))
         txn->summary.blocked_us = txn->time.now_us;
+    if (step->draft) step->draft->status = MAX(step->draft->status, status);
     if (counts_attempts) txn->replies[first].is_recorded = status == KW_STATUS_RECORDED;
     return status;
 }

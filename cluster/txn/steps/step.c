@@ -39,6 +39,8 @@ struct header {
     size_t queue_count;
     struct kw_str missing; /* the keys that must not exist */
     size_t missing_count;
+    struct kw_str sources; /* the keys that may need a draft */
+    size_t source_count;
 };
 
 /* ---- Building blocks */
@@ -128,6 +130,7 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     set_flag(header, "copies", header->has_copies);
     set_flag(header, "checks_waiters", header->queue_count > 0);
     set_flag(header, "expects_missing", header->missing_count > 0);
+    set_flag(header, "may_draft", header->source_count > 0);
     put_text(step, header->step);
     put_text(step, header->id);
     put_bytes(step, header->flags.data, header->flags.len);
@@ -148,11 +151,16 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     if (header->written_keys) put_number(step, header->written_keys);
     if (header->queue_count > 0) put_list(step, &header->queues, 2 * header->queue_count);
     if (header->missing_count > 0) put_list(step, &header->missing, header->missing_count);
+    if (header->source_count > 0) {
+        put_number(step, (unsigned long long)header->txn->options.max_bytes);
+        put_list(step, &header->sources, header->source_count);
+    }
     if (header->has_copies) put_list(step, &header->txn->hops.copies, header->txn->hops.copies_count);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
     kw_str_deinit(&header->queues);
     kw_str_deinit(&header->missing);
+    kw_str_deinit(&header->sources);
 }
 
 static void add_token(struct kw_txn_step *step, struct header *header) {
@@ -172,6 +180,13 @@ static void add_waiter_check(const struct kw_txn *txn, struct header *header, co
     header->queue_count++;
 }
 
+/* Returns true if the node should refuse the step if this key is large. The watches can be checked only once. */
+static bool may_need_draft(const struct kw_txn *txn, const struct kw_txn_key *key) {
+    if (!key->destination || !txn->attempt.can_lock || !kw_shortcuts_allow(KW_SHORTCUT_DRAFTS)) return false;
+    if (txn->phase == KW_PHASE_BEGINNING ? txn->options.client_watches : txn->phase != KW_PHASE_LOCKING) return false;
+    return kw_txn_draft_count(txn) < KW_TXN_MAX_DRAFTS && !kw_txn_state_find_draft(txn, key);
+}
+
 /* Adds the program's keys on the step's shard. */
 static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header, bool adds_slots) {
     for (size_t i = 0; i < txn->program.key_count; i++) {
@@ -181,6 +196,10 @@ static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, s
         add_waiter_check(txn, header, key);
         if (key->must_be_missing) kw_str_resp_bulk(&header->missing, key->name.data, key->name.len);
         header->missing_count += key->must_be_missing;
+        if (may_need_draft(txn, key)) {
+            kw_str_resp_bulk(&header->sources, key->name.data, key->name.len);
+            header->source_count++;
+        }
         bool repeats_slot = i > 0 && txn->program.keys[i - 1]->slot == key->slot;
         if (adds_slots && !repeats_slot) add_slot(step, key->slot);
     }
@@ -608,27 +627,18 @@ static void plan_hop(struct kw_txn *txn) {
     step->call.replicate = true;
 }
 
-static struct kw_txn_step *add_part_step(struct kw_txn *txn, const char *name, const struct kw_str *key,
-                                         const struct kw_str *cursor) {
-    struct kw_txn_step *step = new_step(txn, kw_slot_of_key(key->data, key->len));
-    struct header header = new_header(txn, name);
-    header.written_keys = txn->hops.written_keys;
-    add_key(&header, (struct kw_arg){key->data, key->len});
+struct kw_txn_step *kw_txn_step_add(struct kw_txn *txn, const struct kw_txn_step_spec *spec) {
+    struct kw_txn_step *step = new_step(txn, kw_slot_of_key(spec->keys[0].data, spec->keys[0].len));
+    struct header header = new_header(txn, spec->name);
+    if (txn->attempt.committed) header.written_keys = txn->hops.written_keys;
+    for (size_t i = 0; i < KW_ARRAY_LEN(spec->keys) && spec->keys[i].data; i++) add_key(&header, spec->keys[i]);
+    if (spec->missing) kw_str_resp_bulk(&header.missing, spec->missing->name.data, spec->missing->name.len);
+    header.missing_count = spec->missing != NULL;
     put_header(step, &header, txn->program.resp);
-    put_bytes(step, cursor->data, cursor->len);
+    if (spec->is_read_only) make_read_only(step);
+    step->call.replicate = !spec->is_read_only;
     step->next = txn->unsent;
     return txn->unsent = step;
-}
-
-/* A copy that ran ahead of the replicas would delay durable writes and the lease, so each part waits for them. */
-static void plan_copy(struct kw_txn *txn) {
-    const struct kw_txn_copy *copy = txn->hops.copy;
-    if (!kw_txn_cursor_has_ended(&copy->to)) make_read_only(add_part_step(txn, "read-part", &copy->source, &copy->to));
-    if (!copy->has_part) return;
-    struct kw_txn_step *step = add_part_step(txn, "write-part", &copy->copy, &copy->from);
-    put_bytes(step, copy->to.data, copy->to.len);
-    put_bytes(step, copy->part.data, copy->part.len);
-    step->call.replicate = true;
 }
 
 /* A committed transaction has the highest priority, and holds a reservation while it waits. */
@@ -720,7 +730,6 @@ void kw_txn_step_plan_phase(struct kw_txn *txn) {
     case KW_PHASE_RESOLVING: plan_resolve(txn); break;
     case KW_PHASE_APPLYING: plan_apply(txn); break;
     case KW_PHASE_HOPPING: plan_hop(txn); break;
-    case KW_PHASE_COPYING: plan_copy(txn); break;
     case KW_PHASE_ACQUIRING: plan_acquire(txn); break;
     case KW_PHASE_CONFIRMING: put_renewal(txn, step_for(txn, txn->home_slot)); break;
     case KW_PHASE_VERIFYING: plan_verify(txn); break;
@@ -728,6 +737,8 @@ void kw_txn_step_plan_phase(struct kw_txn *txn) {
     case KW_PHASE_RELEASING:
     case KW_PHASE_PARKING:
     case KW_PHASE_PURGING: kw_txn_step_plan_release(txn); break;
+    case KW_PHASE_DRAFTING:
+    case KW_PHASE_COPYING: /* see copy.c */
     case KW_PHASE_STARTING:
     case KW_PHASE_FINISHED: break;
     }

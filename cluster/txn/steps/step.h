@@ -8,6 +8,17 @@ struct kw_txn_step;
 /* Creates the steps of the current phase in txn->unsent. There may be none. */
 void kw_txn_step_plan_phase(struct kw_txn *txn);
 
+/* A step that runs no client command. It goes to the shard of its first key. */
+struct kw_txn_step_spec {
+    const char *name;
+    struct kw_arg keys[2];            /* the second can be without data */
+    const struct kw_txn_key *missing; /* the node refuses the step if this key exists; or NULL */
+    bool is_read_only;                /* otherwise, it waits for the replicas */
+};
+
+/* Adds such a step to txn->unsent. The caller appends its other arguments. */
+struct kw_txn_step *kw_txn_step_add(struct kw_txn *txn, const struct kw_txn_step_spec *spec);
+
 /* Creates the steps that release the locks that it is known to hold, in any phase. */
 void kw_txn_step_plan_release(struct kw_txn *txn);
 

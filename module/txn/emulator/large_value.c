@@ -1,6 +1,7 @@
 /*
  * Copies a large value to another slot in parts, under the transaction's locks. A hop locks the name of a hidden copy,
  * and suspends its command. The coordinator then passes the parts from the step "read-part" to the step "write-part".
+ * Within one shard, the step "copy-part" does both. The copy can start from a draft (draft.c).
  *
  * The detail of the copy's lock is a cursor, after MUST_EXIST once the copy has been created. It is replicated with the
  * copy, and a part applies only at the cursor at which it was read. Any number of coordinators can therefore repeat the
@@ -11,6 +12,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/draft_wire.h"
 #include "module/txn/hop/hop.h"
 #include "module/txn/locks/step_lock.h"
 
@@ -24,8 +26,13 @@
 enum { PART_BYTES = 256 << 10 };
 
 struct kw_part kw_large_value_part(struct kw_step *s, unsigned flags) {
-    return (struct kw_part){s->server->call,     flags,      &s->scratch,
-                            s->server->now_ms(), PART_BYTES, .steps.arena = &s->scratch};
+    return (struct kw_part){s->server->call,
+                            flags,
+                            &s->scratch,
+                            s->server->now_ms(),
+                            PART_BYTES,
+                            .steps.arena = &s->scratch,
+                            .read_scores = s->server->read_scores};
 }
 
 static bool has_ended(struct kw_text cursor) {
@@ -61,14 +68,30 @@ struct kw_text kw_large_value_await(struct kw_hop *h, struct kw_text source, lon
     return KW_SUSPENDED;
 }
 
-/* ---- The steps. The request's only key is the original or the copy. */
+/* ---- The steps */
 
-static bool check_lock(struct kw_step *s, struct kw_text *detail) {
-    if (!kw_step_check_request(s, s->keys.count == 1)) return false;
-    if (!kw_step_check_local(s, kw_key_slot(s->keys.items[0]))) return false;
-    struct kw_step_lock held = kw_step_lock_find(s, s->keys.items[0]);
+static bool check_lock(struct kw_step *s, struct kw_text key, struct kw_text *detail) {
+    if (!kw_step_check_local(s, kw_key_slot(key))) return false;
+    struct kw_step_lock held = kw_step_lock_find(s, key);
     *detail = held.detail;
     return kw_step_check(s, kw_step_lock_is_own(s, held), "GONE");
+}
+
+bool kw_large_value_open_copy(struct kw_step *s, size_t key_count, struct kw_large_copy *copy) {
+    struct kw_text detail;
+    if (!kw_step_check_request(s, s->keys.count == key_count)) return false;
+    copy->name = s->keys.items[key_count - 1];
+    if (!check_lock(s, copy->name, &detail)) return false;
+    if (!kw_step_check_request(s, kw_stored_keys_is_large_copy(copy->name))) return false;
+    if (!kw_step_check_not_paused(s, s->server->obstacle(false))) return false;
+    copy->cursor = cursor_in(s, copy->name, detail);
+    copy->must_exist = kw_text_skip(&detail, MUST_EXIST);
+    return true;
+}
+
+void kw_large_value_save_copy(struct kw_step *s, const struct kw_large_copy *copy) {
+    struct kw_text mark = copy->must_exist && !kw_reply_is_error(copy->cursor) ? TEXT(MUST_EXIST) : TEXT("");
+    kw_step_lock_set(s, copy->name, kw_arena_join(&s->scratch, LIST(mark, copy->cursor)));
 }
 
 /* A scan's position means nothing to a promoted replica or after a reload, so a cursor names who has read it. */
@@ -85,47 +108,58 @@ static uint64_t parse_cursor(struct kw_text cursor, struct kw_part_value_cursor 
     return reader;
 }
 
-static void reply_with_cursor(struct kw_step *s, const struct kw_part_value_cursor *at) {
+static struct kw_text format_cursor(struct kw_step *s, const struct kw_part_value_cursor *at) {
     char next[128];
     int length = snprintf(next, sizeof(next), ",%" PRIu64 ",%" PRIu64 ",%" PRIu64 ",%" PRIu64 ",%" PRIu64, reader_id(s),
                           at->position, at->chunk, at->last.ms, at->last.sequence);
-    kw_builder_bulk(&s->reply, (struct kw_text){next, (size_t)length});
+    return kw_arena_copy(&s->scratch, (struct kw_text){next, (size_t)length});
+}
+
+/* Adds the part at the cursor, and returns the next cursor. */
+static struct kw_text read_unchanged(struct kw_step *s, struct kw_part *part, struct kw_text source,
+                                     struct kw_text cursor) {
+    struct kw_part_value value = {source, .type = kw_part_value_type_of(part, source)};
+    if (!value.type) return TEXT("-ERR A large value was evicted while it was being copied to another slot\r\n");
+    uint64_t reader = parse_cursor(cursor, &value.cursor);
+    if (value.type->is_scanned && reader != reader_id(s)) value.cursor.position = 0;
+    kw_part_value_read(part, &value);
+    kw_arena_deinit(&value.arena);
+    if (part->error.len) return part->error;
+    return value.is_complete ? TEXT(DONE) : format_cursor(s, &value.cursor);
+}
+
+/* Sets the steps at the cursor, and returns the next one. A draft that the node cannot bring up to date starts over. */
+static struct kw_text read_at(struct kw_step *s, struct kw_text source, struct kw_text cursor, struct kw_text *steps) {
+    struct kw_part part = kw_large_value_part(s, KW_CALL_READ);
+    struct kw_text next = cursor;
+    if (kw_text_skip(&cursor, KW_DRAFT_CURSOR) && s->server->read_draft) {
+        enum kw_part_progress progress = s->server->read_draft(&part, source, &next, true);
+        *steps = kw_builder_contents(&part.steps);
+        if (progress != KW_PART_LOST) return progress == KW_PART_CAUGHT_UP ? TEXT(DONE) : next;
+        part = kw_large_value_part(s, KW_CALL_READ);
+        kw_builder_strings(&part.steps, LIST(TEXT("UNLINK")));
+        cursor = TEXT("");
+    }
+    next = read_unchanged(s, &part, source, cursor);
+    *steps = kw_reply_is_error(next) ? TEXT("") : kw_builder_contents(&part.steps);
+    return next;
 }
 
 /* Takes a cursor. Returns the next cursor and the part. */
 void kw_large_value_read_part(struct kw_step *s) {
-    struct kw_text cursor = kw_step_take(s), detail;
-    if (!check_lock(s, &detail)) return;
-    struct kw_part part = kw_large_value_part(s, KW_CALL_READ);
-    struct kw_part_value value = {s->keys.items[0], .type = kw_part_value_type_of(&part, s->keys.items[0])};
-    if (value.type) {
-        uint64_t reader = parse_cursor(cursor, &value.cursor);
-        if (value.type->is_scanned && reader != reader_id(s)) value.cursor.position = 0;
-        kw_part_value_read(&part, &value);
-    } else {
-        part.error = TEXT("-ERR A large value was evicted while it was being copied to another slot\r\n");
-    }
-    kw_arena_deinit(&value.arena);
-
-    if (part.error.len) {
-        kw_builder_bulk(&s->reply, part.error);
-        kw_builder_bulk(&s->reply, TEXT(""));
-        return;
-    }
-    if (value.is_complete)
-        kw_builder_bulk(&s->reply, TEXT(DONE));
-    else
-        reply_with_cursor(s, &value.cursor);
-    kw_builder_bulk(&s->reply, kw_builder_contents(&part.steps));
+    struct kw_text cursor = kw_step_take(s), detail, steps;
+    if (!kw_step_check_request(s, s->keys.count == 1) || !check_lock(s, s->keys.items[0], &detail)) return;
+    kw_builder_bulk(&s->reply, read_at(s, s->keys.items[0], cursor, &steps));
+    kw_builder_bulk(&s->reply, steps);
 }
 
-/* Returns `next`, or an error. As on a plain server, a transaction that has written continues above maxmemory. */
-static struct kw_text apply(struct kw_step *s, struct kw_text copy, struct kw_text steps, struct kw_text next,
-                            bool may_evict) {
+/* As on a plain server, a transaction that has written continues above maxmemory. */
+struct kw_text kw_large_value_apply(struct kw_step *s, struct kw_text copy, struct kw_text steps) {
     struct kw_part part = kw_large_value_part(s, 0);
-    if (!s->written_keys) part.error = may_evict ? NO_ROOM : s->server->check_memory(&s->scratch, kw_key_slot(copy));
+    if (!s->written_keys)
+        part.error = s->server->obstacle(false) ? NO_ROOM : s->server->check_memory(&s->scratch, kw_key_slot(copy));
     kw_part_apply(&part, copy, steps);
-    return part.error.len ? part.error : next;
+    return part.error;
 }
 
 /* A cursor that is an error becomes the client's reply, so it must be exactly one. */
@@ -140,26 +174,35 @@ static bool creates_copy(struct kw_text steps) {
     return steps.len > 0 && !kw_text_contains(steps, "HPEXPIREAT");
 }
 
+static void advance(struct kw_step *s, struct kw_large_copy *copy, struct kw_text steps, struct kw_text next) {
+    struct kw_text error = kw_large_value_apply(s, copy->name, steps);
+    copy->cursor = error.len ? error : next;
+    copy->must_exist |= creates_copy(steps);
+    kw_large_value_save_copy(s, copy);
+}
+
 /* Takes the cursors before and after a part, and the part. Returns the cursor of the copy. */
 void kw_large_value_write_part(struct kw_step *s) {
     struct kw_text from = kw_step_take(s);
     struct kw_text next = kw_step_take(s);
     struct kw_text steps = kw_step_take(s);
-    struct kw_text detail;
+    struct kw_large_copy copy;
     s->is_malformed |= !is_valid_cursor(next);
-    if (!check_lock(s, &detail)) return;
-    struct kw_text copy = s->keys.items[0];
-    if (!kw_step_check_request(s, kw_stored_keys_is_large_copy(copy))) return;
-    const char *obstacle = s->server->obstacle(false);
-    if (!kw_step_check_not_paused(s, obstacle)) return;
+    if (!kw_large_value_open_copy(s, 1, &copy)) return;
 
     /* Two coordinators can send the same part. An RPUSH must not run twice, so only the first one fits the cursor. */
-    struct kw_text cursor = cursor_in(s, copy, detail);
-    if (!has_ended(cursor) && kw_text_equals(cursor, from)) {
-        cursor = apply(s, copy, steps, next, obstacle != NULL);
-        bool must_exist = kw_text_skip(&detail, MUST_EXIST) || creates_copy(steps);
-        struct kw_text mark = must_exist && !kw_reply_is_error(cursor) ? TEXT(MUST_EXIST) : TEXT("");
-        kw_step_lock_set(s, copy, kw_arena_join(&s->scratch, LIST(mark, cursor)));
+    if (!has_ended(copy.cursor) && kw_text_equals(copy.cursor, from)) advance(s, &copy, steps, next);
+    kw_builder_bulk(&s->reply, copy.cursor);
+}
+
+/* Copies the next part, and returns the cursor of the copy. */
+void kw_large_value_copy_part(struct kw_step *s) {
+    struct kw_large_copy copy;
+    struct kw_text detail, steps;
+    if (!kw_large_value_open_copy(s, 2, &copy) || !check_lock(s, s->keys.items[0], &detail)) return;
+    if (!has_ended(copy.cursor)) {
+        struct kw_text next = read_at(s, s->keys.items[0], copy.cursor, &steps);
+        advance(s, &copy, steps, next);
     }
-    kw_builder_bulk(&s->reply, cursor);
+    kw_builder_bulk(&s->reply, copy.cursor);
 }

@@ -4,8 +4,7 @@
 #include "module/txn/emulator/large_value.h"
 #include "module/txn/locks/step_lock.h"
 
-enum { WHOLE_BYTES_MAX = 1 << 20 }; /* DUMP and RESTORE block a node for about 10 ms each */
-enum { SMALL_BYTES = 16 << 10 };    /* the limit once a hop has copied that much */
+enum { SMALL_BYTES = 16 << 10 }; /* the limit for a whole value, once a hop has copied a large one's worth */
 
 struct kw_text_list kw_emulator_payload_parse_large(struct kw_emulator *e, struct kw_text payload) {
     struct kw_text_list fields = kw_reply_strings(e->arena, payload);
@@ -38,7 +37,7 @@ static bool needs_parts(const struct kw_emulator *e, long long size) {
     long long limit = 0;
     (void)kw_text_to_integer(e->hop->max_bytes, &limit);
     if (size > limit) return true;
-    long long write_limit = e->hop->large.dumped_bytes > WHOLE_BYTES_MAX ? SMALL_BYTES : WHOLE_BYTES_MAX;
+    long long write_limit = e->hop->large.dumped_bytes > KW_LARGE_VALUE_BYTES ? SMALL_BYTES : KW_LARGE_VALUE_BYTES;
     return e->writes && size > write_limit;
 }
 
@@ -51,7 +50,7 @@ static const char *status_for_locks(const struct kw_hop *h) {
 struct kw_text kw_emulator_payload_dump(struct kw_emulator *e, struct kw_text key) {
     struct kw_hop *h = e->hop;
     struct kw_part part = kw_large_value_part(h->step, KW_CALL_READ);
-    long long size = kw_part_value_size(&part, key, WHOLE_BYTES_MAX);
+    long long size = kw_part_value_size(&part, key, KW_LARGE_VALUE_BYTES);
     bool is_large = needs_parts(e, size) && kw_part_value_type_of(&part, key);
     if (is_large) {
         if (kw_emulator_payload_can_use_parts(e)) return describe_large(e, key, kw_arena_integer(e->arena, size));

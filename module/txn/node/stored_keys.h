@@ -14,6 +14,7 @@
  *   keyway:{TAG}flush:N    Is locked while a script flushes database N, or all of them for -1. The key never exists.
  *   keyway:{TAG}tmp:N      Exists only during one step.
  *   keyway:{TAG}large:ID:N A large value that is copied in parts. It is deleted together with its lock.
+ *   keyway:{TAG}draft:N    Such a copy, while its transaction has no locks yet. It expires.
  *
  * An ID is "DEADLINE-HOME_SLOT-TOKEN-UNIQUE", followed by "+MS" if the deadline is not the usual time after its start.
  */

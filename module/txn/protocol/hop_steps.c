@@ -10,6 +10,7 @@
 
 #include <string.h>
 
+#include "module/txn/emulator/draft.h"
 #include "module/txn/hop/hop.h"
 #include "module/txn/hop/key_copy.h"
 #include "module/txn/locks/admission.h"
@@ -121,7 +122,7 @@ static bool open_first(struct kw_hop *h) {
     if (s->flags.distributed && !kw_step_record_check_deadline(s, s->home_slot)) return false;
     /* A single script may never write, so its memory is checked at its first write or at the commit. */
     if (!is_single_script(h) && !kw_step_check_memory(s, s->home_slot)) return false;
-    return kw_parking_check_uncommitted(s);
+    return kw_parking_check_uncommitted(s) && kw_draft_check_sources(s);
 }
 
 static struct kw_text first_wanted(const struct kw_hop *h) {

@@ -1,6 +1,7 @@
 /* A step that meets a lock never waits for it. It names the holder, and the coordinator decides what to do. */
 #include "module/txn/protocol/lock_steps.h"
 
+#include "module/txn/emulator/draft.h"
 #include "module/txn/hop/key_copy.h"
 #include "module/txn/locks/admission.h"
 #include "module/txn/locks/parking.h"
@@ -22,7 +23,7 @@ static bool check_lock(struct kw_step *s) {
     if (obstacle) return kw_step_refuse(s, obstacle);
     if (!kw_lock_admission_check_keys(s) || !kw_step_check_missing(s)) return false;
     if (!kw_step_check_memory(s, kw_key_slot(s->keys.items[0]))) return false;
-    return kw_parking_check_uncommitted(s);
+    return kw_parking_check_uncommitted(s) && kw_draft_check_sources(s);
 }
 
 void kw_lock_steps_lock(struct kw_step *s) {

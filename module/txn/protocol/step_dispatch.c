@@ -1,6 +1,7 @@
 /* The table of steps. A step parses its request, checks everything that could make it refuse, and only then writes. */
 #include "module/txn/protocol/step_dispatch.h"
 
+#include "module/txn/emulator/draft.h"
 #include "module/txn/emulator/large_value.h"
 #include "module/txn/locks/parking.h"
 #include "module/txn/locks/release.h"
@@ -32,6 +33,11 @@ static const struct step_type step_types[] = {
     {"sample", .run = kw_recovery_steps_sample},
     {"read-part", .run = kw_large_value_read_part},
     {"write-part", .run = kw_large_value_write_part},
+    {"copy-part", .run = kw_large_value_copy_part},
+    {"read-draft", .run = kw_draft_read},
+    {"write-draft", .run = kw_draft_write},
+    {"copy-draft", .run = kw_draft_copy},
+    {"adopt-draft", .run = kw_draft_adopt},
     /* For a transaction that has no record, or is aborted. */
     {"purge", .run_in_slot = kw_lock_release_slot, .skips_other_holders = true},
     {"park", .run_in_slot = kw_parking_mark},

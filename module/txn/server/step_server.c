@@ -22,6 +22,8 @@
 #include "module/lib/internal_keys.h"
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
+#include "module/mover/draft_sources.h"
+#include "module/mover/scores.h"
 #include "module/server/argument.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/call.h"
@@ -502,6 +504,8 @@ static struct kw_step_server server = {
     .inspect = inspect,
     .get_score = get_score,
     .visit_scores = visit_scores,
+    .read_scores = kw_scores_read,
+    .read_draft = kw_draft_sources_read,
     .sends_notifications = sends_notifications,
     .is_valkey = kw_server_info_is_valkey,
     .notify = notify,

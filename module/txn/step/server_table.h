@@ -8,6 +8,7 @@
 
 #include "module/lib/arena.h"
 #include "module/lib/key.h"
+#include "module/parts/parts.h"
 #include "module/server/catalog.h"
 #include "module/txn/node/attempt_file.h"
 #include "module/txn/node/flush_hold.h"
@@ -113,6 +114,15 @@ struct kw_step_server {
     bool (*get_score)(struct kw_text key, struct kw_text member, double *score); /* false if there is no such member */
     /* Calls `visit` for the members of a sorted set from score `min` to `max`, until it returns false. */
     void (*visit_scores)(struct kw_text key, double min, double max, kw_score_visit_fn *visit, void *data);
+    /* See struct kw_part. Can be NULL. */
+    bool (*read_scores)(struct kw_text key, struct kw_text_list members, double *scores);
+    /*
+     * Adds the changes to a key since `*cursor` and its next elements to the part, and replaces the cursor. An empty
+     * one starts a copy, and each can be used only once. Once a locked key has caught up, its copy is exact. Can be
+     * NULL.
+     */
+    enum kw_part_progress (*read_draft)(struct kw_part *part, struct kw_text key, struct kw_text *cursor,
+                                        bool is_locked);
     /* Returns false if no hash field on this node has a TTL. */
     bool (*may_have_field_ttls)(void);
     /* Returns false if keyspace notifications are turned off. */

@@ -72,6 +72,10 @@ static void parse_header(struct kw_step *s) {
         s->written_keys = kw_step_to_number(s, kw_step_take(s), INT64_MAX >> KW_RESULT_FLAG_BITS);
     if (s->flags.checks_waiters) s->queues = kw_step_take_list(s);
     if (s->flags.expects_missing) s->missing = kw_step_take_list(s);
+    if (s->flags.may_draft) {
+        s->max_source_bytes = (long long)kw_step_to_number(s, kw_step_take(s), INT64_MAX);
+        s->sources = kw_step_take_list(s);
+    }
     if (s->flags.copies) s->copies = kw_step_take_list(s);
 }
 

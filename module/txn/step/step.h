@@ -53,6 +53,7 @@
     X(watches)          /* the client watches keys, so the transaction has seen them before it locks them */           \
     X(checks_waiters)   /* the header has `queues` */                                                                  \
     X(expects_missing)  /* the header has `missing` */                                                                 \
+    X(may_draft)        /* the header has `sources`, after their size limit */                                         \
     X(no_prefetching)   /* for a long script, and for tests: see cluster/txn/shortcuts.h */                            \
     X(no_deferring)     /* for tests */                                                                                \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
@@ -95,6 +96,8 @@ struct kw_step {
     uint64_t written_keys;          /* a Bloom filter of the keys that the hops have written */
     struct kw_text_list queues;     /* pairs of a key and its safe length: see cluster/catalog/queue_use.h */
     struct kw_text_list missing;    /* those of its keys that must not exist */
+    struct kw_text_list sources;    /* those that it copies to another slot, and of which it has no draft */
+    long long max_source_bytes;     /* 'cross-slot-max-bytes' */
     struct kw_text_list copies;     /* three items for each key: see key_copy.c */
     struct kw_text rest;            /* the unread arguments */
     bool is_malformed;

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import os
 import random
 
 import pytest
@@ -123,6 +124,8 @@ class Replies(ComparisonTest):
 
 
 class DuringTheCopy(AttachedTest):
+    """The copy under locks, which follows a draft that has failed. test_drafts.py has the same faults during a draft."""
+
     shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
     meta_directives = {}
     SIZE = 200000
@@ -137,7 +140,8 @@ class DuringTheCopy(AttachedTest):
         self.source, self.target = (self.cluster.owner(slot_of(key)) for key in "ab")
 
     def start_proxy(self):
-        proxy = harness.Proxy(self.cluster, {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET, "request-timeout": 60000})
+        directives = {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET, "request-timeout": 60000}
+        proxy = harness.Proxy(self.cluster, directives, env={**os.environ, "KEYWAY_TEST_WITHOUT": "drafts"})
         self.addCleanup(proxy.stop)
         wait_until(lambda: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes")
         return proxy
