@@ -69,7 +69,11 @@ if(KEYWAY_TESTS)
   # The transaction simulator replaces the server, and with it all of a node's own state except the holds of flushes.
   file(GLOB_RECURSE step_sources CONFIGURE_DEPENDS ../module/txn/*.c)
   list(FILTER step_sources EXCLUDE REGEX "/module/txn/(node|server)/")
-  target_sources(test_txn_sim PRIVATE ${parts_sources} ${step_sources} ${PROJECT_SOURCE_DIR}/module/txn/node/flush_hold.c)
+  add_library(simulated_steps OBJECT ${parts_sources} ${step_sources} ${PROJECT_SOURCE_DIR}/module/txn/node/flush_hold.c)
+  target_link_libraries(simulated_steps PRIVATE kw_flags)
+  foreach(name test_txn_sim test_draft_sim)
+    target_link_libraries(${name} PRIVATE simulated_steps)
+  endforeach()
 endif()
 
 # The Raft simulator. It links libraft statically because it calls a function that the shared library does not export.

@@ -22,6 +22,7 @@ bool kw_txn_drafting_is_due(const struct kw_txn *txn) {
 static void start_over(struct kw_txn_draft *draft) {
     kw_str_clear(&draft->version);
     kw_str_clear(&draft->cursor);
+    kw_str_clear(&draft->part);
     draft->has_part = draft->has_caught_up = false;
 }
 
@@ -32,6 +33,11 @@ static void keep_next_part(struct kw_txn_draft *draft) {
     draft->has_part = draft->has_read && !draft->is_local;
 }
 
+/* Both nodes must have taken part. Otherwise, the request would never time out while one of them is down. */
+static bool has_progressed(const struct kw_txn_draft *draft) {
+    return draft->cursor.len > 0;
+}
+
 /* Returns false if a node is unavailable. */
 static bool review(struct kw_txn_draft *draft) {
     if (draft->status == KW_STATUS_OK) {
@@ -39,17 +45,11 @@ static bool review(struct kw_txn_draft *draft) {
         return true;
     }
     bool is_unavailable = kw_txn_status_is_refused(draft->status) || draft->status == KW_STATUS_LOST;
-    if (is_unavailable && kw_txn_draft_has_first_part(draft)) return false;
     bool may_work_later = is_unavailable || draft->status == KW_STATUS_GONE;
-    if (!is_unavailable || draft->version.len > 0) draft->failures++;
+    if (!is_unavailable || has_progressed(draft)) draft->failures++;
     draft->has_ended = !may_work_later || draft->failures == MAX_FAILURES;
     start_over(draft);
     return !is_unavailable;
-}
-
-/* Reading from a source is no progress while its draft's node is down. The request would never time out. */
-static bool has_progressed(const struct kw_txn_draft *draft) {
-    return draft->version.len > 0;
 }
 
 void kw_txn_drafting_end_round(struct kw_txn *txn) {

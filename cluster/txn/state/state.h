@@ -199,10 +199,6 @@ struct kw_txn_draft {
     struct kw_str next_part;
 };
 
-static inline bool kw_txn_draft_has_first_part(const struct kw_txn_draft *draft) {
-    return draft->has_part && draft->version.len == 0;
-}
-
 /* Returns true for the last cursor of a copy. */
 static inline bool kw_txn_cursor_has_ended(const struct kw_str *cursor) {
     return cursor->len > 0 && cursor->data[0] != ',';

@@ -74,13 +74,17 @@ static struct kw_txn_step *add_draft_write(struct kw_txn *txn, struct kw_txn_dra
     return step;
 }
 
-/* With `is_last`, it only writes the part that it has. So does the first write, which can then be repeated. */
+/*
+ * The first part is empty, so nothing is read unless the destination's node accepts the draft. With `is_last`, it only
+ * writes the part that it has.
+ */
 static void plan_draft(struct kw_txn *txn, struct kw_txn_draft *draft, bool is_last) {
     struct kw_arg source = draft->source->name, name = text_of(&draft->name);
     draft->status = KW_STATUS_OK;
-    draft->has_read = !is_last && !kw_txn_draft_has_first_part(draft);
-    draft->is_local = !draft->has_part && share_shard(txn, source, name);
-    if (draft->has_part)
+    bool is_first = draft->version.len == 0;
+    draft->has_read = !is_last && !is_first;
+    draft->is_local = draft->has_read && !draft->has_part && share_shard(txn, source, name);
+    if (draft->has_part || is_first)
         put_text(add_draft_write(txn, draft, (struct kw_txn_step_spec){"write-draft", .keys = {name}}), &draft->part);
     if (!draft->has_read) return;
     struct kw_txn_step *step =

@@ -3,6 +3,7 @@
 
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/payload.h"
+#include "module/txn/emulator/sample.h"
 #include "module/txn/emulator/workspace.h"
 
 /* For a command that stores part of one value: computes the result next to the source, and copies only that. */
@@ -180,17 +181,24 @@ static size_t choose_anchor(const struct kw_emulator *e, const struct kw_text *s
 
 /*
  * Adds the payload of each input outside the slot of `*anchor`, which is chosen if it is NULL. Sets `*lengths` if
- * the command needs add_in_order(). Returns any error.
+ * the command needs add_in_order(). Returns any error, or the reply if a sample of the inputs has been enough.
  */
 static struct kw_text fetch_inputs(struct kw_emulator *e, struct kw_text_list keys, const struct kw_text **anchor,
                                    struct kw_arena_map *inputs, struct kw_text_list *lengths) {
-    bool needs_lengths = may_add_three_scores(e, keys.count);
+    bool adds_in_order = may_add_three_scores(e, keys.count);
+    bool needs_lengths = adds_in_order || (e->hop->step->flags.may_sample && kw_emulator_sample_limit(e) > 0);
     size_t position = e->hop->journal.position;
     struct kw_text *sizes, *payloads, bound = TEXT("");
     struct kw_text error = kw_emulator_each(e, keys, false, size_of, &needs_lengths, &sizes);
     if (error.len) return error;
     bool is_bound, needs_bound = false;
     size_t chosen = choose_anchor(e, sizes, keys.count, &is_bound);
+    if (kw_emulator_sample_limit(e) > 0) {
+        /* The journal decides, because the module of 0.2.0 may have to replay it, and takes no samples. */
+        struct kw_text length = read_lengths(e, position, (struct kw_text_list){sizes, keys.count}).items[chosen];
+        struct kw_text reply = kw_emulator_sample_reach_limit(e, chosen, kw_reply_head(length).integer);
+        if (reply.len) return reply;
+    }
     struct kw_builder remote = {.arena = e->arena};
     if (!*anchor) *anchor = &keys.items[chosen];
     for (size_t i = 0; i < keys.count; i++) {
@@ -201,7 +209,7 @@ static struct kw_text fetch_inputs(struct kw_emulator *e, struct kw_text_list ke
         needs_bound |= in->is_large;
         kw_builder_push(&remote, in->name);
     }
-    if (needs_bound && needs_lengths) *lengths = read_lengths(e, position, (struct kw_text_list){sizes, keys.count});
+    if (needs_bound && adds_in_order) *lengths = read_lengths(e, position, (struct kw_text_list){sizes, keys.count});
     if (needs_bound && kw_emulator_start_on(e, &keys.items[chosen], false, &bound))
         bound = kw_journal_record(e->hop, kw_emulator_payload_dump(e, keys.items[chosen]));
     struct kw_text_list names = kw_builder_list(&remote);

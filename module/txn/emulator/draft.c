@@ -79,7 +79,6 @@ static struct draft take_draft(struct kw_step *s) {
 
 /* A draft is useless if the command is going to find its destination, or if the value cannot fit. */
 static bool check_draft(struct kw_step *s, const struct draft *draft) {
-    if (!kw_step_check_not_paused(s, s->server->obstacle(false))) return false;
     if (!kw_step_check_local(s, kw_key_slot(draft->name))) return false;
     if (draft->version.len > 0) return kw_step_check(s, has_version(s, draft->name, draft->version), "GONE");
     if (!kw_step_check_missing(s)) return false;

@@ -156,8 +156,10 @@ void kw_large_value_read_part(struct kw_step *s) {
 /* As on a plain server, a transaction that has written continues above maxmemory. */
 struct kw_text kw_large_value_apply(struct kw_step *s, struct kw_text copy, struct kw_text steps) {
     struct kw_part part = kw_large_value_part(s, 0);
-    if (!s->written_keys)
-        part.error = s->server->obstacle(false) ? NO_ROOM : s->server->check_memory(&s->scratch, kw_key_slot(copy));
+    if (!s->written_keys) {
+        bool may_evict = kw_step_obstacle_is(s->server->obstacle(false), "EVICTING");
+        part.error = may_evict ? NO_ROOM : s->server->check_memory(&s->scratch, kw_key_slot(copy));
+    }
     kw_part_apply(&part, copy, steps);
     return part.error;
 }

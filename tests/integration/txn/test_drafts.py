@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import threading
+import time
 
 import pytest
 
@@ -45,15 +46,20 @@ class Drafts(AttachedTest):
 
     @contextlib.contextmanager
     def stalled(self):
-        """Renames a to b, and stops after the first part has been read. Yields a worker that returns the reply to RENAME."""
+        """Renames a to b, and stops after the first parts have been read. Yields a worker that returns the reply to RENAME."""
 
         def rename():
             return c.pipeline([to_argv(step) for step in multi("EXISTS b", "RENAME a b")])[-1][-1]
 
         with self.proxy.client(timeout=120) as c, self.target.client() as gate:
-            gate.ok("CLIENT", "PAUSE", 120000, "WRITE")  # b makes that shard the home, so the draft's part is its first step
+            pause = ("CLIENT", "PAUSE", 120000, "WRITE")
+            gate.ok(*pause)  # b makes that shard the home, so it gets no step before the draft
             scans, worker = self.scans(), harness.Worker(rename)
-            wait_until(lambda: self.scans() > scans, 30, "the first part")
+            while self.scans() == scans:
+                self.assertTrue(worker.is_alive(), "the command has made no draft")
+                if b" flags=b " in gate.ok("CLIENT", "LIST"):
+                    gate.pipeline([("CLIENT", "UNPAUSE"), ("WAIT", 9, 1), pause])  # admits about one step
+                time.sleep(0.005)
             try:
                 yield worker
             finally:
@@ -133,13 +139,11 @@ class Drafts(AttachedTest):
             self.assertLess(int(self.source.info("stats")["total_net_input_bytes"]) - before, 3 * SIZE, command)
         self.assertTrue(set(self.c("SMEMBERS", "d")) == MEMBERS)
 
-    def test_a_command_that_finds_its_destination_reads_little(self):
+    def test_a_command_that_finds_its_destination_reads_nothing(self):
         self.fill()
         scans = self.scans()
         self.assertEqual((self.c("RENAMENX", "a", "b"), self.c("COPY", "a", "b")), (0, 0))
-        refused = self.scans() - scans
-        self.c.ok("RENAME", "a", "b")
-        self.assertLess(refused, self.scans() - scans - refused)
+        self.assertEqual(self.scans(), scans)
 
     def test_the_source_is_replaced(self):
         for replace in ("DEL a", "SDIFFSTORE a a", "SPOP a 100", "FLUSHALL"):

@@ -99,6 +99,21 @@ class Replies(ComparisonTest):
         self.load(*large_keys.SortedSet("a", 500).fill())
         self.same(*[("EVAL", script, 1, "a", "{a}top", "{a}calls", 1)] * 300, ("EVAL", script, 1, "a", "c", "{a}calls", -1), "ZCARD c")
 
+    @pytest.mark.core
+    def test_a_limit_stops_an_intersection_early(self):
+        self.configure(self.proxy, "cross-slot-max-bytes", "10mb")
+        rng = random.Random(harness.SEED)
+        for key in ("a", "b", "{a}z", "{c}z"):
+            members = ["m%d" % member for member in rng.sample(range(12000), 8000)]
+            self.load(("SADD", key, *members) if len(key) == 1 else ("ZADD", key, *(word for member in members for word in (0, member))))
+        self.load(("SADD", "c", "m1", *range(9000)), ("SET", "f", "x" * 2000000))
+        dumps = [node.calls("dump") for node in self.cluster.nodes]
+        for command in ("SINTERCARD 2 a b LIMIT 5", "ZINTERCARD 3 {a}z b {c}z LIMIT 40", "SINTERCARD 3 a b a LIMIT 1"):
+            self.same(command, ("EVAL", "return redis.pcall(unpack(ARGV))", 0, *to_argv(command)), *multi("INCR n", command))
+        self.assertEqual([node.calls("dump") for node in self.cluster.nodes], dumps)
+        self.same("SINTERCARD 2 a c LIMIT 5", "SINTERCARD 2 a b LIMIT 7000", "SINTERCARD 2 b {a}z LIMIT 5", "SINTERCARD 2 a b LIMIT 0")
+        self.same("SINTERCARD 2 a f LIMIT 5", "SINTERCARD 2 a b LIMIT -1", "SINTERCARD 2 a b LIMIT x", "SINTERCARD 3 a b missing LIMIT 2", "ZINTERCARD 2 a f LIMIT 2")
+
     def test_many_inputs_are_not_copied_at_once(self):
         self.configure(self.proxy, "cross-slot-max-bytes", "10mb")
         keys = ["{a}%d" % i for i in range(12)]
