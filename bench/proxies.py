@@ -6,6 +6,7 @@ The targets alternate within each workload, so that noise on the host affects al
 import contextlib
 import sys
 
+import baseline
 import generator
 import measure
 import preflight
@@ -14,6 +15,7 @@ import table
 import targets
 import workloads
 
+PREVIOUS_COMMIT = "dd114b91"
 DESCRIPTION = """Compare Keyway with direct Redis Cluster access, nutcracker, HAProxy and other proxies on this host.
 Prints Markdown tables and saves every sample as JSON."""
 
@@ -22,6 +24,7 @@ def parse(args):
     parser = session.parser("proxies", DESCRIPTION, 5, "bench.json")
     parser.add_argument("--seconds", type=float, help="Run each measurement for this many seconds (default: 1.5, or 0.2 with --quick)")
     parser.add_argument("--connections", type=int, help="Measure memory with this many idle connections (default: 10000, or 500 with --quick)")
+    parser.add_argument("--baseline", action="store_true", help="Also build and measure Keyway 0.2.0, as the target 0.2.0")
     parser.add_argument("--list", action="store_true", help="List the workloads and exit")
     options = parser.parse_args(args)
     options.seconds = options.seconds or (0.2 if options.quick else 1.5)
@@ -101,8 +104,11 @@ def main(args):
         for row in rows:
             print("%-12s %s" % (row.name, row.title))
         return
-    kinds = session.selected_kinds(options, targets.BUILTIN)
+    previous = targets.Kind("0.2.0", "Keyway 0.2.0 in proxy-only mode", "{previous}" + targets.KEYWAY + " --cluster-nodes {nodes}")
+    kinds = session.selected_kinds(options, targets.BUILTIN + [previous] * options.baseline)
     preflight.end()
+    if options.baseline:
+        previous.command = previous.command.replace("{previous}", baseline.build(PREVIOUS_COMMIT, ["keyway-proxy"]))
     with session.Session("proxies", options, kinds) as run:
         for kind in run.kinds:
             if kind is not targets.FLOOR:  # FLOOR starts later, because its reply size depends on the workload

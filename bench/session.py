@@ -34,7 +34,7 @@ def parser(name, description, rounds, json_name):
     arg_parser.add_argument("--quick", action="store_true", help="Use short runs and small data sets (results are not representative)")
     arg_parser.add_argument("--only", metavar="NAME,...", default="", help="Run only these workloads; patterns such as `get*` are allowed")
     arg_parser.add_argument("--targets", metavar="NAME,...", default="",
-                       help="Measure only these targets: direct, floor, keyway, nutcracker, haproxy, or a --peer name")
+                       help="Measure only these targets: direct, floor, keyway, defaults, nutcracker, haproxy, or a --peer name")
     arg_parser.add_argument("--workers", type=int, default=1, help="Use this many worker threads in each proxy that supports them (default: %(default)s)")
     arg_parser.add_argument("--peer", action="append", default=[], metavar="NAME=COMMAND", help="Also measure the proxy that this command starts (see the placeholders below)")
     arg_parser.add_argument("--peer-config", action="append", default=[], metavar="NAME=FILE",

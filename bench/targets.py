@@ -11,6 +11,7 @@ import shlex
 
 import harness
 import measure
+import meta_harness
 
 CLIENTS = 15000  # more connections than any workload opens
 
@@ -70,11 +71,15 @@ FLOOR = Kind("floor",
              "a lower bound for any proxy without pipelining",
              "{bin}/bench_floor --port {port} --reply-bytes {reply}", backend="nobody")
 
+KEYWAY = "/keyway-proxy --bind 127.0.0.1 --port {port} --workers {workers} --logfile {dir}/proxy.log"
+
 BUILTIN = [
     DIRECT,
     FLOOR,
-    Kind("keyway", "default settings; its cluster is not attached, so it waits for no replica, like the others",
-         "{bin}/keyway-proxy --bind 127.0.0.1 --port {port} --workers {workers} --logfile {dir}/proxy.log --cluster-nodes {nodes}"),
+    Kind("keyway", "proxy-only mode, so it has neither durable writes nor strict order, like the others",
+         "{bin}" + KEYWAY + " --cluster-nodes {nodes}"),
+    Kind("defaults", "Keyway with an attached cluster, durable writes and strict order",
+         "{bin}" + KEYWAY + " --meta-nodes {meta} --meta-secret " + meta_harness.SECRET, backend="attached"),
     Kind("nutcracker", "no Redis Cluster support, so it uses three standalone servers",
          "nutcracker -c {config} -a 127.0.0.1 -s {port2} -o {dir}/nutcracker.log -p {dir}/pid", NUTCRACKER_CONFIG, "three"),
     Kind("haproxy", "forwards TCP to one standalone server without parsing it",
@@ -85,8 +90,8 @@ BUILTIN = [
 class Backend:
     """A set of Redis primaries and the data that they hold."""
 
-    def __init__(self, nodes, is_cluster):
-        self.nodes, self.is_cluster = nodes, is_cluster
+    def __init__(self, nodes, is_cluster, meta=None):
+        self.nodes, self.is_cluster, self.meta = nodes, is_cluster, meta
         self.holds = None  # the arguments of the last fill, if its data is unmodified
 
     @property
@@ -113,10 +118,15 @@ class Backend:
 
 def start_backend(name, stack):
     settings = {"maxclients": str(CLIENTS)}
-    if name == "cluster":
+    if name in ("cluster", "attached"):
         cluster = measure.cluster(node_timeout=15000, config=settings)
         stack.callback(cluster.stop)
-        return Backend(cluster.nodes[:3], True)
+        if name == "cluster":
+            return Backend(cluster.nodes[:3], True)
+        meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS)
+        stack.callback(meta.close)
+        meta.attach(cluster)
+        return Backend(cluster.nodes[:3], True, meta)
     count = {"three": 3, "one": 1, "nobody": 0}[name]
     return Backend([stack.enter_context(measure.PlainServer(settings)) for _ in range(count)], False)
 
@@ -151,6 +161,8 @@ class Target:
         self.port = harness.free_port()
         values = {"port": self.port, "port2": harness.free_port(), "workers": self.workers, "dir": self.dir,
                   "bin": os.path.dirname(harness.bin_path("keyway-proxy")), "config": os.path.join(self.dir, "config")}
+        if self.backend.meta:
+            values["meta"] = " ".join(self.backend.meta.addresses())
         if self.kind is FLOOR:
             values["reply"] = self.reply
         if self.kind.config is not None:
