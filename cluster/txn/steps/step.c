@@ -381,7 +381,7 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     header.prefetch_prefix = (struct kw_arg){txn->program.prefetch_prefix.data, txn->program.prefetch_prefix.len};
     set_flag(&header, "can_lock", txn->attempt.can_lock);
     set_flag(&header, "has_undeclared", txn->program.has_undeclared);
-    set_flag(&header, "may_sample", txn->program.needs_hops);
+    set_flag(&header, "is_current", txn->program.needs_hops);
     set_flag(&header, "no_prefetching", !kw_shortcuts_allow(KW_SHORTCUT_PREFETCHING) || uses_runner(txn));
     set_flag(&header, "no_deferring", !kw_shortcuts_allow(KW_SHORTCUT_DEFERRED_WRITES));
     return header;

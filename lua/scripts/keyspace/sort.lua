@@ -60,6 +60,23 @@ local function look_up(pattern, elements)
   table.sort(reads, function(a, b)
     return a.slot < b.slot
   end)
+  -- One call lets each shard watch all of its keys. Otherwise, each key would take a hop. It fails without the module.
+  local unread = {}
+  for first = 1, #reads, 1000 do
+    local keys = {}
+    for i = first, math.min(first + 999, #reads) do
+      keys[#keys + 1] = reads[i].key
+    end
+    local found = try(field and 'EXISTS' or 'MGET', unpack(keys))
+    for i = 1, #keys do
+      if type(found) == 'table' and not found.err then
+        values[reads[first + i - 1].index] = found[i] or false
+      else
+        unread[#unread + 1] = reads[first + i - 1]
+      end
+    end
+  end
+  reads = unread
   --#end
   for _, read in ipairs(reads) do
     local value = field and try('HGET', read.key, field) or not field and try('GET', read.key)

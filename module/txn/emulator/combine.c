@@ -154,7 +154,7 @@ struct input {
 static struct kw_text dump_input(struct kw_emulator *e, struct kw_text key, size_t index, const void *inputs) {
     (void)index;
     const struct input *in = kw_arena_map_get(inputs, key);
-    if (!in->is_large) return kw_emulator_payload_dump(e, key);
+    if (!in->is_large) return kw_emulator_payload_read_input(e, key);
     bool has_large_bound = kw_emulator_payload_parse_large(e, *in->bound).count > 0;
     struct kw_workspace w = kw_workspace_open(e, key, has_large_bound);
     struct kw_text result = kw_workspace_add_key(&w, TEXT("")), bound = kw_workspace_add_key(&w, *in->bound);
@@ -186,7 +186,7 @@ static size_t choose_anchor(const struct kw_emulator *e, const struct kw_text *s
 static struct kw_text fetch_inputs(struct kw_emulator *e, struct kw_text_list keys, const struct kw_text **anchor,
                                    struct kw_arena_map *inputs, struct kw_text_list *lengths) {
     bool adds_in_order = may_add_three_scores(e, keys.count);
-    bool needs_lengths = adds_in_order || (e->hop->step->flags.may_sample && kw_emulator_sample_limit(e) > 0);
+    bool needs_lengths = adds_in_order || (e->hop->step->flags.is_current && kw_emulator_sample_limit(e) > 0);
     size_t position = e->hop->journal.position;
     struct kw_text *sizes, *payloads, bound = TEXT("");
     struct kw_text error = kw_emulator_each(e, keys, false, size_of, &needs_lengths, &sizes);

@@ -47,7 +47,8 @@ static const char *status_for_locks(const struct kw_hop *h) {
     return h->step->flags.can_lock || h->step->flags.read_only ? "WRITE" : NULL;
 }
 
-struct kw_text kw_emulator_payload_dump(struct kw_emulator *e, struct kw_text key) {
+/* `command` reads a value that is not large. */
+static struct kw_text read_payload(struct kw_emulator *e, struct kw_text key, struct kw_text command) {
     struct kw_hop *h = e->hop;
     struct kw_part part = kw_large_value_part(h->step, KW_CALL_READ);
     long long size = kw_part_value_size(&part, key, KW_LARGE_VALUE_BYTES);
@@ -61,11 +62,22 @@ struct kw_text kw_emulator_payload_dump(struct kw_emulator *e, struct kw_text ke
         }
     }
     h->large.dumped_bytes += size;
-    if (!is_large || e->writes) return kw_emulator_send(e, LIST(TEXT("DUMP"), key), 0);
+    if (!is_large || e->writes) return kw_emulator_send(e, LIST(command, key), 0);
     return kw_reply_error_about(
         e->arena, TEXT("-CROSSSLOT The size of '"), key,
         TEXT("' exceeds 'cross-slot-max-bytes', and copying it in parts needs cross-slot locks, which are "
              "unavailable. Run `keyway-cli doctor`, or give the keys a common hash tag.\r\n"));
+}
+
+struct kw_text kw_emulator_payload_dump(struct kw_emulator *e, struct kw_text key) {
+    return read_payload(e, key, TEXT("DUMP"));
+}
+
+/* DUMP compresses a string and adds a checksum, which takes far longer than BITOP itself. */
+struct kw_text kw_emulator_payload_read_input(struct kw_emulator *e, struct kw_text key) {
+    const struct kw_step *s = e->hop->step;
+    bool is_string = s->flags.is_current && s->server->inspect(key).type == KW_TYPE_STRING;
+    return read_payload(e, key, is_string ? TEXT("MGET") : TEXT("DUMP"));
 }
 
 static struct kw_text do_nothing(struct kw_emulator *e, struct kw_text key, size_t index, const void *data) {

@@ -36,6 +36,8 @@ struct kw_text kw_workspace_add_key(struct kw_workspace *w, struct kw_text dump)
         return copy;
     }
     struct kw_text name = temporary_name(w, ++w->count), payload = kw_reply_string(dump);
+    struct kw_text_list string = kw_reply_strings(w->emulation->arena, dump);
+    if (string.count == 1 && string.items[0].data) kw_workspace_run(w, LIST(TEXT("SET"), name, string.items[0]));
     if (payload.len) kw_workspace_run(w, LIST(TEXT("RESTORE"), name, TEXT("0"), payload, TEXT("REPLACE")));
     return name;
 }

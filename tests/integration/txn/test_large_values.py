@@ -118,9 +118,9 @@ class Replies(ComparisonTest):
         self.configure(self.proxy, "cross-slot-max-bytes", "10mb")
         keys = ["{a}%d" % i for i in range(12)]
         self.load(*[("SETRANGE", key, 500000 + i, "x") for i, key in enumerate(keys)])
-        dumps = self.node_of("a").calls("dump")
+        whole = self.node_of("a").calls("mget")
         self.same(("BITOP", "OR", "c", *keys), "BITCOUNT c")
-        self.assertLess(self.node_of("a").calls("dump") - dumps, 4)
+        self.assertIn(self.node_of("a").calls("mget") - whole, range(1, 4))
 
     def test_a_stream_whose_last_id_was_lowered(self):
         self.load(*[("XADD", "a", n + 1, "f", "x" * 100) for n in range(300)])

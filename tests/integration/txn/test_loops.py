@@ -306,3 +306,20 @@ class MemberLoops(ComparisonTest):
         before = self.calls("hget")
         self.c.ok("EVAL", "for i = 1, 7 do redis.call('SADD', 'a', ARGV[i]) redis.call('HGET', 'b', ARGV[i]) end", 1, "a", *range(60))
         self.assertLess(self.calls("hget") - before, 30)
+
+
+@pytest.mark.core
+class SortWithFamily(ComparisonTest):
+    """With a key family, a script resolves the patterns of SORT (lua/scripts/keyspace/sort.lua)."""
+
+    def test_each_shard_reads_its_keys_at_once(self):
+        self.c.ok("KEYWAY", "FAMILY", "SET", "other", "other:{*}:*")
+        self.addCleanup(self.c.ok, "KEYWAY", "FAMILY", "DEL", "other")
+        plain = self.enterContext(self.reference.client())
+        for c in (self.c, plain):
+            c.pipeline([("RPUSH", "list", *range(50)), ("SADD", "weight:7", "x"), *(("HSET", "hash:%d" % i, "f", i * 7 % 53) for i in range(45))])
+            c.pipeline([("SET", "weight:%d" % i, i * 11 % 53 + 1) for i in range(8, 50)])
+        for command in ("SORT_RO list BY weight:* GET hash:*->f GET #", "SORT list BY hash:*->f GET weight:*", "SORT list GET weight:* STORE out"):
+            hops = sum(node.calls("evalsha") for node in self.cluster.nodes)
+            self.assertEqual(self.compare(self.c, plain, [command, "LRANGE out 0 -1"]), [])
+            self.assertLess(sum(node.calls("evalsha") for node in self.cluster.nodes) - hops, 25, command)
