@@ -12,6 +12,7 @@
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/script_facts.h"
 #include "lua/client_scripts/shebang.h"
+#include "lua/client_scripts/unused_code.h"
 #include "lua/library/library.h"
 #include "lua/scripts/embedded.h"
 
@@ -144,7 +145,13 @@ static void emit_function(struct kw_script *function, const void *functions, str
     const char *rest = kw_lua_embedded_append_until(out, kw_lua_wrappers_function, "PROXY_FUNCTION_NAME");
     kw_lua_append_string(out, row->name->str, row->name->len);
     rest = kw_lua_embedded_append_until(out, rest, "PROXY_LIBRARY_CODE()");
-    kw_script_facts_append_protected(kw_script_get_facts(function), code, kw_shebang_skip(code.data, code.len), out);
+    struct kw_str library = {0};
+    kw_str_append_text(&library, "");
+    kw_script_facts_append_protected(kw_script_get_facts(function), code, kw_shebang_skip(code.data, code.len),
+                                     &library);
+    kw_unused_code_strip((struct kw_arg){library.data, library.len}, (struct kw_arg){row->name->str, row->name->len},
+                         out);
+    kw_str_deinit(&library);
     kw_str_printf(out, "\n%s", rest);
 }
 

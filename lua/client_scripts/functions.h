@@ -1,7 +1,7 @@
 /*
  * The clients' function libraries, as a node has listed them. A function that needs a preamble or cross-slot keys runs
- * as a script: the library's code, followed by a call to the registered callback. Any other runs in the function runner
- * (lua/client_scripts/function_runner.h). Not thread-safe.
+ * as a script: the library's code that it uses, followed by a call to the registered callback. Any other runs in the
+ * function runner (lua/client_scripts/function_runner.h). Not thread-safe.
  */
 #pragma once
 

@@ -143,6 +143,24 @@ class Functions(ComparisonTest):
         self.assertLessEqual(self.calls("function|list"), listings + self.PRIMARIES)  # the module reads its own library
 
     @pytest.mark.core
+    def test_a_function_that_runs_as_a_script_leaves_out_the_rest_of_its_library(self):
+        def code(count):
+            lines = ["#!lua name=app", "local function counter(keys) return keys[1] .. ':n' end"]
+            for n in range(count):
+                lines.append(f"local function step{n}(keys) return redis.call('INCRBY', counter(keys), {n}) end")
+                lines.append(f"redis.register_function('f{n}', function(keys) return step{n}(keys) end)")
+            return "\n".join(lines)
+
+        def input_bytes():
+            return sum(int(node.info("stats")["total_net_input_bytes"]) for node in self.cluster.nodes)
+
+        self.assertSameReplies(("SELECT", 3), ("FUNCTION", "LOAD", code(1000)), ("FCALL", "f1", 1, "a"))
+        before = input_bytes()
+        self.assertSameReplies(("FCALL", "f999", 1, "a"))
+        self.assertLess(input_bytes() - before, len(code(1000)) / 2)  # the node has received the new script
+        self.assertSameReplies(("SET", "a:n", "text"), ("FCALL", "f999", 1, "a"), ("DEL", "a:n"), ("SELECT", 0))
+
+    @pytest.mark.core
     def test_a_library_with_state_is_rejected_but_restored(self):
         reply = self.c("FUNCTION", "LOAD", COUNTER)
         self.assertError(reply, "ERR The library was not loaded: line 3 changes the variable 'last'")
