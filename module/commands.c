@@ -20,6 +20,7 @@
 #include "module/filter/filter.h"
 #include "module/health/progress.h"
 #include "module/keyspace/creation_log.h"
+#include "module/keyspace/listing.h"
 #include "module/lease/fence.h"
 #include "module/lease/lease.h"
 #include "module/lease/order.h"
@@ -277,6 +278,10 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.pause", pause_command, "admin deny-script allow-stale allow-loading"},
         {"kw.create", create_command, "write fast"},
         {"kw.created", kw_creation_log_command, "deny-script allow-busy"},
+        {"kw.keys", kw_listing_keys_command, "readonly"},
+        {"kw.scan", kw_listing_scan_command, "readonly"},
+        {"kw.dbsize", kw_listing_dbsize_command, "readonly"},
+        {"kw.randomkey", kw_listing_randomkey_command, "readonly"},
         {"kw.parts", kw_slot_copies_command, "write admin no-slowlog"},
         {"kw.import", kw_migrate_ticket_command, "fast may-replicate"},
         {"kw.libraries", kw_library_stamp_command, "fast deny-script no-monitor"},
@@ -305,6 +310,7 @@ bool kw_module_commands_register(rm_context *context) {
         bool checks_caller = run == kw_step_server_command || run == kw_seals_command;
         /* The filter puts these in the place of a script's call. */
         bool replaces_call = run == kw_step_server_call_command || run == locked_command || strstr(flags, "no-auth");
+        replaces_call |= kw_key_is_listing((struct kw_text){name + strlen("kw."), strlen(name) - strlen("kw.")});
         bool is_open = checks_caller || replaces_call;
         if (is_open || strstr(flags, "deny-script") ? rm.CreateCommand(context, name, run, flags, 0, 0, 0) != RM_OK
                                                     : !kw_script_access_register(context, name, run, flags))

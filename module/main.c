@@ -21,7 +21,7 @@
 #include "module/keyspace/creation_log.h"
 #include "module/keyspace/empty_listpacks.h"
 #include "module/keyspace/field_expiry.h"
-#include "module/keyspace/used_databases.h"
+#include "module/keyspace/listing.h"
 #include "module/lease/fence.h"
 #include "module/lease/identity.h"
 #include "module/lease/idle.h"
@@ -29,7 +29,6 @@
 #include "module/lease/lease_file.h"
 #include "module/lease/stall.h"
 #include "module/lease/yield_guard.h"
-#include "module/lib/internal_keys.h"
 #include "module/marks/batches.h"
 #include "module/marks/delivery.h"
 #include "module/marks/marks.h"
@@ -53,6 +52,7 @@
 #include "module/server/client.h"
 #include "module/server/event_markers.h"
 #include "module/server/info.h"
+#include "module/server/key_index.h"
 #include "module/server/last_primary.h"
 #include "module/server/pause.h"
 #include "module/server/replication.h"
@@ -139,7 +139,7 @@ static void on_timer(rm_context *context) {
     (void)kw_step_server_run_guard(context, true);
     kw_part_server_on_cron(context);
     kw_field_expiry_tick(context);
-    kw_used_databases_tick();
+    kw_listing_tick();
     kw_followed_keys_tick();
     kw_draft_sources_tick();
     kw_broadcasts_tick();
@@ -177,7 +177,6 @@ static void on_loading(uint64_t phase) {
     start_term();
     kw_startup_check_allow_replay();
     kw_lease_on_loading(phase);
-    kw_used_databases_on_loading();
     kw_module_marks_on_loading(phase);
     kw_seal_primary_on_loading();
     kw_seal_replica_on_loading();
@@ -224,7 +223,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
         kw_filter_on_flush();
         kw_step_server_on_flush();
         kw_part_server_on_flush();
-        kw_internal_keys_clear();
+        kw_key_index_clear();
         kw_module_marks_on_flush();
         kw_seal_replica_on_flush();
         recheck_keys(true);
@@ -261,15 +260,13 @@ static void print_state(rm_info_context *info) {
 static void print_info(rm_info_context *info, int for_crash_report) {
     if (for_crash_report) return;
     if (rm.InfoAddSection(info, "") == RM_OK) print_state(info);
-    kw_used_databases_print_info(info,
-                                 kw_module_families_phase >= KW_MOVE_COPYING ? kw_family_move_count_hidden() : -1);
+    kw_listing_print_info(info, kw_module_families_phase >= KW_MOVE_COPYING ? kw_family_move_count_hidden() : -1);
 }
 
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
     kw_idle_interrupt(); /* expiration and eviction need no command */
     if (type == RM_ON_GENERIC && strcmp(event, "del") == 0) kw_lease_on_deletion();
-    if (type == RM_ON_LOADED) kw_internal_keys_add(kw_text_of(key));
-    if (kw_lock_index_is_removal_event(type, event)) kw_internal_keys_remove(kw_text_of(key));
+    kw_listing_on_key_event(context, type, event, key);
     kw_field_expiry_on_key_event(context, event, key);
     if (type == RM_ON_EVICTED) kw_slot_copies_on_eviction(kw_text_of(key));
     kw_part_server_on_key_event(context, type, event, kw_text_of(key));
@@ -279,7 +276,7 @@ static int on_key_event(rm_context *context, int type, const char *event, rm_str
 
 static int on_new_key(rm_context *context, int type KW_UNUSED, const char *event KW_UNUSED, rm_string *key) {
     kw_creation_log_add(key);
-    kw_internal_keys_add(kw_text_of(key));
+    if (rm.GetSelectedDb(context) == 0) kw_key_index_add(kw_text_of(key));
     kw_step_server_on_new_key(key);
     kw_part_server_on_new_key(context, kw_text_of(key));
     return RM_OK;
@@ -324,11 +321,12 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_transfer_init(context);
     kw_field_expiry_init(context);
     kw_creation_log_restart();
+    kw_listing_init(kw_module_families_hide, kw_family_move_count_hidden);
     kw_filter_init();
     kw_step_server_init(&(struct kw_step_features){
-        kw_module_families_block, kw_module_families_hide, kw_family_move_count_hidden, kw_module_families_update,
-        kw_module_families_client_name, kw_module_families_patterns, admit_call, kw_module_wait_queue_exists,
-        kw_module_wait_queue_owes_element, kw_subscribers_count_missing, kw_subscribers_count_beyond_numsub});
+        kw_module_families_block, kw_module_families_hide, kw_module_families_update, kw_module_families_client_name,
+        kw_module_families_patterns, admit_call, kw_module_wait_queue_exists, kw_module_wait_queue_owes_element,
+        kw_subscribers_count_missing, kw_subscribers_count_beyond_numsub});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     options |= kw_atomic_migration_init(context, on_atomic_import);

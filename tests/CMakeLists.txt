@@ -42,6 +42,7 @@ if(KEYWAY_TESTS)
   target_sources(test_list_parts PRIVATE ${parts_sources})
   file(GLOB module_lib_sources CONFIGURE_DEPENDS ../module/lib/*.c)
   target_sources(test_empty_listpacks PRIVATE ../module/keyspace/empty_listpacks.c ${module_lib_sources})
+  target_sources(test_key_set PRIVATE ${module_lib_sources})
   # The failover simulator loads one copy of the lease for each node, from the directory of its own program.
   set(entry unit/cluster/failover_plan/module/entry.c)
   file(GLOB lease_sources CONFIGURE_DEPENDS ../module/lease/*.c ../module/server/*.c ../module/lib/*.c)

@@ -135,7 +135,7 @@ static bool is_internal(const char *name) {
         name, " info ping cluster latency replconf psync config client hello auth command keyway readonly "
               "role dbsize acl asking wait slowlog kw.slots kw.restrict kw.lease kw.families kw.pause "
               "kw.link kw.mark kw.endmark kw.applied kw.delivered kw.age kw.prepare kw.prepare_ro kw.part kw.part_ro "
-              "kw.probe kw.probe_ro ");
+              "kw.probe kw.probe_ro kw.dbsize ");
 }
 
 /*

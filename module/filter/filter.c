@@ -24,7 +24,7 @@
 #include "module/filter/request.h"
 #include "module/health/progress.h"
 #include "module/keyspace/empty_listpacks.h"
-#include "module/keyspace/used_databases.h"
+#include "module/keyspace/listing.h"
 #include "module/lease/aof.h"
 #include "module/lease/fence.h"
 #include "module/lease/idle.h"
@@ -127,6 +127,14 @@ static const struct {
     {"zpopmax", POP},
     {"xclaim", POP},
     {"xgroup", POP},
+    {"keys", LISTING},
+    {"scan", LISTING},
+    {"dbsize", LISTING},
+    {"randomkey", LISTING},
+    {"kw.keys", LISTING},
+    {"kw.scan", LISTING},
+    {"kw.dbsize", LISTING},
+    {"kw.randomkey", LISTING},
 };
 #define SPECIAL_COMMANDS KW_ARRAY_LEN(special_commands)
 
@@ -217,7 +225,6 @@ static void apply_or_defer(const struct kw_filter_request *r) {
 /* ---- The stages for every command. They are inlined, and call nothing else in this file for a plain command. */
 
 static KW_INLINE enum verdict note_writes(struct kw_filter_request *r) {
-    kw_used_databases_note_command(r->command, r->name);
     kw_empty_listpacks_note_command(r->command, r->name);
     return PASS;
 }
@@ -407,7 +414,8 @@ static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) 
     if (r->kind == PUBLISH && divert_message(r->command)) return ACCEPT;
     if (r->kind == PUBLISH) note_message(r->command, PUBLISH);
     if (r->kind == POP) note_pop(r->command, r->name);
-    if (r->kind == PUBLISH || r->kind == POP) r->kind = ORDINARY;
+    r->is_listing = r->kind == LISTING;
+    if (r->kind == PUBLISH || r->kind == POP || r->kind == LISTING) r->kind = ORDINARY;
     if (r->kind == WAIT) {
         kw_lease_on_wait();
         kw_aof_on_wait();
@@ -426,8 +434,7 @@ static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) 
 
 /* Replaces a command that would expose the data of a primary without a lease, although it names no key. */
 static enum verdict hide_unleased_data(struct kw_filter_request *r) {
-    bool lists_keys = kw_fence_is_rejecting && (kw_text_is(r->name, "scan") || kw_text_is(r->name, "keys") ||
-                                                kw_text_is(r->name, "randomkey") || kw_text_is(r->name, "dbsize"));
+    bool lists_keys = kw_fence_is_rejecting && kind_of(r->name) == LISTING;
     bool copies = r->kind == SYNC && !kw_lease_allows_sync(r->command);
     if (!lists_keys && !copies) return PASS;
     kw_argument_replace(r->command, 0, KW_TEXT("KW.UNLEASED"));
@@ -630,4 +637,5 @@ void kw_filter_run(rm_command *command) {
                                            .is_large = r.is_large, .tag_connection = r.tag_connection});
     if (kw_followed_keys_owner) kw_followed_keys_note_command(command);
     if (kw_key_changes_count > 0) kw_key_changes_note_command(command);
+    if (r.is_listing) kw_listing_filter(command);
 }

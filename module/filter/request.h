@@ -21,11 +21,12 @@ enum kw_filter_command_kind {
     CONFIG,
     MARK,
     ENDMARK, /* also KW.AWAIT and KW.AGE */
-    WAIT,    /* these five become ORDINARY after the first stages */
+    WAIT,    /* these six become ORDINARY after the first stages */
     PUBLISH,
     POP, /* as a replica gets it */
     INFO,
     PING,
+    LISTING,
 };
 
 /* What a command changes for other clients. A slot is meaningful only with the flag before it. */
@@ -53,6 +54,7 @@ struct kw_filter_request {
     bool is_blocked;         /* by the key families or a wait queue, or while subscribers move */
     bool is_large;           /* it had the KW.LARGE: tag, so the proxy has no copy of it */
     bool has_current_names;  /* KW.NAMES has renamed its keys by the node's own families; only for the first stages */
+    bool is_listing;         /* its kind was LISTING; only for the first stages */
     uint64_t tag_connection; /* from KW.AFTER, or 0 */
 
     /* Only for the later stages. */

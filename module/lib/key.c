@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/database_selector.h"
 #include "base/database_tags.h"
 
 int kw_key_slot(struct kw_text key) {
@@ -60,4 +61,15 @@ bool kw_key_is_in_spread_database(struct kw_text key) {
 bool kw_key_is_shard(struct kw_text key) {
     return key.len == strlen("keyway:{@@@@}shard") && kw_text_skip(&key, "keyway:{") &&
            kw_text_equals(kw_text_from(key, strlen("@@@@")), KW_TEXT("}shard"));
+}
+
+bool kw_key_is_listing(struct kw_text command) {
+    return kw_text_is(command, "keys") || kw_text_is(command, "scan") || kw_text_is(command, "dbsize") ||
+           kw_text_is(command, "randomkey");
+}
+
+bool kw_key_is_selected_listing(struct kw_text command, int argc, struct kw_text last) {
+    if (!kw_text_skip(&last, KW_DATABASE_SELECTOR) || !kw_key_is_listing(command)) return false;
+    if (kw_text_is(command, "keys")) return argc == 3;
+    return !kw_text_is(command, "scan") || argc % 2 == 1;
 }

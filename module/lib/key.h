@@ -22,6 +22,11 @@ bool kw_key_is_in_spread_database(struct kw_text key);
 /* Returns true for the internal key that a script's command on the entire database locks on each shard. */
 bool kw_key_is_shard(struct kw_text key);
 
+/* Returns true for KEYS, SCAN, DBSIZE and RANDOMKEY. */
+bool kw_key_is_listing(struct kw_text command);
+/* Returns true if such a command ends with a selector (base/database_selector.h), which is not its pattern. */
+bool kw_key_is_selected_listing(struct kw_text command, int argc, struct kw_text last);
+
 /* Removes "keyway:{TAG}" from the name of an internal key. Returns false for any other key. */
 static inline bool kw_key_skip_tag(struct kw_text *key) {
     if (!kw_text_skip(key, "keyway:{") || key->len < KW_SLOT_TAG_LEN) return false;

@@ -6,9 +6,9 @@
 
 #include <stdlib.h>
 
-#include "module/lib/internal_keys.h"
 #include "module/lib/reply.h"
 #include "module/server/argument.h"
+#include "module/server/key_index.h"
 
 struct request {
     rm_key *key;
@@ -206,7 +206,7 @@ static long long run_command(const struct command *command, rm_string **strings,
         rm.Replicate(calling, command->name, "v", strings, count);
         rm.SignalModifiedKey(calling, strings[0]);
     }
-    if (rm.KeyType(key) == RM_TYPE_EMPTY) kw_internal_keys_remove(kw_text_of(strings[0]));
+    if (type != RM_TYPE_EMPTY && rm.KeyType(key) == RM_TYPE_EMPTY) kw_key_index_remove(kw_text_of(strings[0]));
     rm.CloseKey(key);
     return result;
 }

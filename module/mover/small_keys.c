@@ -1,7 +1,6 @@
 /* The first pass sends every key of the slot. Each later one sends those that have changed. */
 #include "module/mover/small_keys.h"
 
-#include "module/lib/internal_keys.h"
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/mover/followed_keys.h"
@@ -10,6 +9,7 @@
 #include "module/mover/queued_commands.h"
 #include "module/server/argument.h"
 #include "module/server/catalog.h"
+#include "module/server/key_index.h"
 #include "module/server/name_map.h"
 
 enum { KEY_COST = 192, SCAN_COST = 24, LISTING_COST = 4 }; /* of one key, in bytes of a part's budget */
@@ -317,7 +317,7 @@ size_t kw_small_keys_commit(rm_context *context, struct kw_part *part, struct kw
         bool is_unchanged = stamp && stamp == stamp_of(key);
         if (is_installed && is_unchanged) {
             rm.UnlinkKey(key);
-            kw_internal_keys_remove(name);
+            kw_key_index_remove(name);
             deleted[count] = kw_string_new(name);
             rm.SignalModifiedKey(context, deleted[count++]);
         } else {

@@ -176,6 +176,8 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, KeyType, rm_key *)                                                                                          \
     X(int, HashGet, rm_key *, int, ...)                                                                                \
     X(int, HashSet, rm_key *, int, ...)                                                                                \
+    X(unsigned long long, DbSize, rm_context *)                                                                        \
+    X(rm_string *, RandomKey, rm_context *)                                                                            \
     X(rm_cursor *, ScanCursorCreate, void)                                                                             \
     X(int, Scan, rm_context *, rm_cursor *, rm_scan_fn *, void *)                                                      \
     X(int, ScanKey, rm_key *, rm_cursor *, rm_field_fn *, void *)                                                      \

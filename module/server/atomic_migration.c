@@ -5,6 +5,7 @@
 
 #include "cluster/slot_set.h"
 #include "module/server/event_markers.h"
+#include "module/server/key_index.h"
 #include "module/server/stable_slots.h"
 
 static kw_atomic_migration_import_fn *report_import;
@@ -22,6 +23,7 @@ static void publish_import(rm_context *context, bool completed, int first_slot, 
     int length = snprintf(text, sizeof(text), "%s %d-%d", completed ? "imported" : "import", first_slot, last_slot);
     kw_event_markers_publish(context, (struct kw_text){text, (size_t)length});
     if (!completed) report_import(first_slot, last_slot);
+    if (completed) kw_key_index_distrust(); /* a scan during the import has skipped its slots */
 }
 
 static void on_redis_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {

@@ -39,6 +39,7 @@
 #include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply/async.h"
+#include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link.h"
 
 enum { SHARD_WAIT_US = 1000 * 1000 };
@@ -62,7 +63,7 @@ struct info {
     struct database_size {
         long long keys, expires;
         double total_ttl_ms;
-    } sizes[KW_DATABASES_MAX]; /* element 0 is derived from the others */
+    } sizes[KW_DATABASES_MAX]; /* element 0 includes the others until set_keyspace() */
 };
 
 static void info_free(void *context) {
@@ -233,8 +234,6 @@ static void set_keyspace(struct info *info) {
     struct database_size *sizes = info->sizes;
     struct kw_str lines = {0};
     if (!all) all = "";
-    sizes[0].keys = keyspace_field(all, "keys=");
-    sizes[0].expires = keyspace_field(all, "expires=");
     unsigned largest = 1;
     for (unsigned i = 1; i < KW_DATABASES_MAX; i++) {
         sizes[0].keys -= sizes[i].keys;
@@ -448,23 +447,46 @@ static void note_lease(struct info *info, const char *address, const char *text,
     }
 }
 
-/* Merges one shard's reply: a bulk string, followed by the database sizes if `with_sizes` is set. */
+/* Returns the number after a database's prefix in a field such as "keyway_database_keys:{db1h}5<db2s>7", or -1. */
+static long long database_field(const char *field, unsigned database) {
+    const struct kw_namespace *ns = kw_namespace_get(database);
+    const char *at = field ? memmem(field, strcspn(field, "\r"), ns->tag, ns->tag_len) : NULL;
+    return at ? strtoll(at + ns->tag_len, NULL, 10) : -1;
+}
+
+/* A node counts the keys with a TTL only for all databases together. Unless it has sampled one, that gets its share. */
+static void add_sizes(struct info *info, const char *text) {
+    const char *all = strstr(text, "\ndb0:keys=");
+    if (!all) return;
+    const char *sizes = strstr(text, "\nkeyway_database_keys:"), *sampled = strstr(text, "\nkeyway_database_expires:");
+    long long hidden = keyspace_field(text, "\nkeyway_hidden_keys:") + keyspace_field(text, "\nkeyway_internal_keys:");
+    long long all_keys = keyspace_field(all, "keys=");
+    if (all_keys <= 0) return;
+    double share = (double)keyspace_field(all, "expires=") / (double)all_keys;
+    if (hidden > all_keys) hidden = all_keys;
+    info->sizes[0].keys += all_keys - hidden;
+    info->sizes[0].expires += (long long)(share * (double)(all_keys - hidden) + 0.5);
+
+    unsigned numbered = kw_server_limits(info->server)->databases > 1 ? KW_DATABASES_MAX - 1 : 0;
+    for (unsigned i = 1; i <= numbered; i++) {
+        long long keys = database_field(sizes, i), expires = database_field(sampled, i);
+        if (keys <= 0) continue;
+        if (expires < 0) expires = (long long)(share * (double)keys + 0.5);
+        info->sizes[i].keys += keys;
+        info->sizes[i].expires += expires;
+        info->sizes[i].total_ttl_ms += (double)expires * (double)keyspace_field(all, "avg_ttl=");
+    }
+}
+
+/* Merges one shard's reply, which is a bulk string. */
 static void merge_shard_reply(struct kw_worker *worker, struct info *info, struct kw_request *part) {
     struct kw_outq *reply = &part->reply;
-    if (info->with_sizes) kw_reply_element_take_header(worker, reply, '*');
     size_t bytes = kw_reply_element_bytes(reply);
     char *text = kw_malloc(bytes + 1);
     size_t len = kw_outq_peek(reply, text, bytes);
+    text[len] = '\0';
     kw_outq_consume(reply, worker->pool, bytes);
-    for (unsigned i = 1; info->with_sizes && i < KW_DATABASES_MAX; i++) {
-        long long size = kw_reply_element_take_header(worker, reply, ':');
-        long long expires = kw_reply_element_take_header(worker, reply, ':'),
-                  ttl_ms = kw_reply_element_take_header(worker, reply, ':');
-        if (size <= 0 || expires < 0) continue;
-        info->sizes[i].keys += size;
-        info->sizes[i].expires += expires;
-        info->sizes[i].total_ttl_ms += (double)expires * (double)ttl_ms;
-    }
+    if (info->with_sizes) add_sizes(info, text);
     const char *end = memchr(text, '\n', len);
     size_t header = end ? (size_t)(end - text) + 1 : len;
     if (info->redis && len - header > 2) kw_info_merge_add(&info->text, text + header, len - header - 2);
@@ -530,10 +552,14 @@ static bool needs_shards(const struct info *info) {
     return false;
 }
 
-static void build_query(const struct info *info, struct kw_str *query) {
+static void build_query(const struct kw_worker *worker, const struct info *info, struct kw_str *query) {
     const struct kw_arg module_section = kw_arg_of("keyway");
     size_t count = info->sections.argc + info->keyway;
-    if (info->with_sizes) {
+    bool samples_expiry = count == 1 && info->sections.argc == 1 && kw_arg_is(info->sections.argv, "keyspace");
+    if (info->with_sizes && kw_key_locks_have_module(worker) && !samples_expiry) {
+        kw_resp_command_start(query, count,
+                              info->sections.argc ? "INFO keyway_databases" : "INFO keyway_databases default");
+    } else if (info->with_sizes) {
         kw_db_script_start_node_call(query, kw_lua_database_info, kw_server_limits(info->server)->databases, 0, count);
     } else if (info->per_shard) {
         kw_resp_command(query, "INFO server memory persistence stats replication keyway");
@@ -559,7 +585,7 @@ void kw_info_cmd(struct kw_command_call *call) {
     struct kw_str query = {0};
     /* The Keyspace section must be split by database, and must omit Keyway's own keys. */
     info->with_sizes = info->redis && wants_section(info, "keyspace", true);
-    build_query(info, &query);
+    build_query(worker, info, &query);
     struct kw_broadcast_options options = {
         .merge = on_shard_replies,
         .tolerant = true,

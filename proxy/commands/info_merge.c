@@ -13,7 +13,10 @@
 #include <strings.h>
 
 #include "base/alloc.h"
+#include "base/hash.h"
 #include "cluster/nodes/node_info.h"
+
+enum { NAME_SIZE = 64 };
 
 enum combine {
     NO_RULE, /* MAX for a number; in a list, the name of each entry selects its rule */
@@ -29,6 +32,7 @@ enum combine {
 struct kw_info_line {
     bool header; /* a line such as "# Memory"; `name` is "Memory" */
     char *name;  /* owned */
+    size_t name_len;
     enum combine rule;
     struct kw_str value; /* of a header: the lines that replace its fields */
 };
@@ -135,13 +139,35 @@ static bool matches(const char *pattern, const char *name) {
     return memcmp(name, pattern, len) == 0 && (any_end || name_len == len);
 }
 
-static enum combine rule_of(struct kw_arg name) {
-    char text[64];
-    snprintf(text, sizeof(text), "%.*s", (int)name.len, name.data);
+/* Copies as much of the text as fits, with a terminator. */
+static void copy_text(char out[static NAME_SIZE], struct kw_arg text) {
+    size_t len = text.len < NAME_SIZE ? text.len : NAME_SIZE - 1;
+    memcpy(out, text.data, len);
+    out[len] = '\0';
+}
+
+static enum combine find_rule(const char *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rules); i++) {
-        if (matches(rules[i].pattern, text)) return rules[i].combine;
+        if (matches(rules[i].pattern, name)) return rules[i].combine;
     }
     return NO_RULE;
+}
+
+/* Every INFO has the same few hundred names, and matching them against the rules would take most of its time. */
+static enum combine rule_of(struct kw_arg name) {
+    static thread_local struct {
+        uint64_t hash;
+        enum combine rule;
+    } cache[2048];
+    uint64_t hash = kw_fnv1a64_bytes(KW_FNV1A64_INIT, name.data, name.len);
+    auto entry = &cache[(hash >> 32) % KW_ARRAY_LEN(cache)];
+    if (entry->hash != hash) {
+        char text[NAME_SIZE];
+        copy_text(text, name);
+        entry->hash = hash;
+        entry->rule = find_rule(text);
+    }
+    return entry->rule;
 }
 
 /* Returns true for a name such as "slave0" or "listener1". */
@@ -176,10 +202,10 @@ static struct number parse_number(const char *text, size_t len, const char **tai
     }
     *tail = at + 1 == len && text[at] == '%' ? "%" : "";
     if (at == digits || (at < len && !**tail)) return number;
-    char copy[64];
-    snprintf(copy, sizeof(copy), "%.*s", (int)at, text);
+    char copy[NAME_SIZE];
+    copy_text(copy, (struct kw_arg){text, at});
     number.integer = strtoll(copy, NULL, 10);
-    number.value = strtod(copy, NULL);
+    number.value = point || number.integer == INT64_MAX ? strtod(copy, NULL) : (double)number.integer;
     number.decimals = point ? (int)(at - point - 1) : 0;
     return number;
 }
@@ -284,6 +310,8 @@ static void combine(struct kw_info_line *line, const char *value) {
     enum combine method = line->rule;
     const char *current = line->value.data;
     if (method == FIRST || (method == WORST && (strcmp(value, "ok") == 0 || strcmp(value, "none") == 0))) return;
+    bool adds = (method == SUM || method == LIMIT) && strcmp(value, "0") != 0;
+    if (!adds && strcmp(current, value) == 0 && !strchr(value, '=')) return;
     struct kw_str out = {0};
     kw_str_append_text(&out, "");
     if (method == WORST) {
@@ -309,7 +337,8 @@ static void insert(struct kw_info_merge *merge, size_t at, bool header, struct k
     memmove(&merge->lines[at + 1], &merge->lines[at], (merge->count - at) * sizeof(*merge->lines));
     merge->count++;
     struct kw_info_line *line = &merge->lines[at];
-    *line = (struct kw_info_line){.header = header, .name = kw_strndup(name.data, name.len), .rule = rule_of(name)};
+    *line = (struct kw_info_line){
+        .header = header, .name = kw_strndup(name.data, name.len), .name_len = name.len, .rule = rule_of(name)};
     kw_str_append(&line->value, value.data, value.len);
 }
 
@@ -337,7 +366,7 @@ static size_t section_end(const struct kw_info_merge *merge, size_t header) {
 static void merge_field(struct kw_info_merge *merge, size_t section, struct kw_arg name, struct kw_arg value) {
     size_t end = section_end(merge, section);
     for (size_t at = section + 1; at < end; at++) {
-        if (!kw_arg_equals(name, merge->lines[at].name)) continue;
+        if (merge->lines[at].name_len != name.len || !kw_arg_equals(name, merge->lines[at].name)) continue;
         char *text = kw_strndup(value.data, value.len);
         combine(&merge->lines[at], text);
         kw_free(text);
@@ -349,9 +378,9 @@ static void merge_field(struct kw_info_merge *merge, size_t section, struct kw_a
 /* Parses one "name:value" line. `replicas` counts this server's online replicas so far. */
 static void parse_field(struct kw_info_merge *merge, size_t section, struct kw_arg line, unsigned *replicas) {
     struct kw_arg value = line, name = kw_arg_cut(&value, ':');
-    char text[64];
+    char text[NAME_SIZE];
     if (name.len == 0 || name.len == line.len) return;
-    snprintf(text, sizeof(text), "%.*s", (int)name.len, name.data);
+    copy_text(text, name);
     if ((is_numbered(text, "listener") && strcmp(text, "listener0") != 0) || is_other_database(text)) return;
     /*
      * Replicas are counted but not listed, because clients connect to the listed addresses. A node has only some of the
@@ -410,7 +439,7 @@ void kw_info_merge_deinit(struct kw_info_merge *merge) {
 static struct kw_info_line *find_field(const struct kw_info_merge *merge, const char *name, size_t len) {
     for (size_t i = 0; i < merge->count; i++) {
         struct kw_info_line *line = &merge->lines[i];
-        if (!line->header && strncmp(line->name, name, len) == 0 && line->name[len] == '\0') return line;
+        if (!line->header && line->name_len == len && memcmp(line->name, name, len) == 0) return line;
     }
     return NULL;
 }
@@ -497,7 +526,10 @@ void kw_info_merge_print(const struct kw_info_merge *merge, struct kw_str *out) 
         if (line->header) {
             kw_str_printf(out, "%s# %s\r\n%s", out->len ? "\r\n" : "", line->name, line->value.data);
         } else {
-            kw_str_printf(out, "%s:%s\r\n", line->name, line->value.data);
+            kw_str_append(out, line->name, line->name_len);
+            kw_str_append(out, ":", 1);
+            kw_str_append(out, line->value.data, line->value.len);
+            kw_str_append(out, "\r\n", 2);
         }
     }
 }

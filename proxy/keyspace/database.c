@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/database_selector.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/db_script.h"
 #include "lua/scripts/embedded.h"
@@ -19,11 +20,22 @@
 #include "proxy/request/reply/async.h"
 #include "proxy/request/reply/reply_names.h"
 #include "proxy/request/reply/reply_queue.h"
+#include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link.h"
 
 static void start_node_call(struct kw_str *frame, struct kw_worker *worker, const char *script, unsigned database,
                             size_t more) {
     kw_db_script_start_node_call(frame, script, kw_server_limits(worker->server)->databases, database, more);
+}
+
+void kw_keyspace_database_put_selector(struct kw_str *out, const struct kw_worker *worker, unsigned database) {
+    if (!kw_key_locks_have_module(worker) || kw_server_limits(worker->server)->databases <= 1) return;
+    struct kw_str selector = {0};
+    kw_str_append_text(&selector, database ? KW_DATABASE_SELECTOR : KW_DATABASE_SELECTOR "!");
+    for (unsigned other = 1; other < KW_DATABASES_MAX; other++)
+        if (database == 0 || other == database) kw_str_append_text(&selector, kw_namespace_get(other)->tag);
+    kw_str_resp_bulk(out, selector.data, selector.len);
+    kw_str_deinit(&selector);
 }
 
 bool kw_keyspace_database_take_cursor(struct kw_worker *worker, struct kw_outq *reply, char cursor[KW_CURSOR_SIZE]) {

@@ -35,7 +35,7 @@
 
 enum { HOLD_US = KW_SURVEY_HOLD_MS * 1000, RENEW_US = HOLD_US / 4, MAX_LAPSES = 8 };
 
-/* RENEWING and RELEASING send a survey only for its effect on the holds. */
+/* RENEWING sends a survey only for its effect on the holds. */
 enum phase { SURVEYING, DELETING, RENEWING, RELEASING };
 
 struct flush {
@@ -69,7 +69,8 @@ static bool is_next_node(const struct kw_node *node, const void *context) {
 static struct kw_broadcast_options build_step(struct flush *flush, struct kw_worker *worker, struct kw_str *frame) {
     struct kw_broadcast_options options = {.selects = kw_survey_has_reached, .needs_run_id = true, .context = flush};
     if (flush->phase != DELETING) {
-        options = kw_survey_build(&flush->surveys, flush->phase == RELEASING ? 0 : KW_SURVEY_HOLD_MS, frame);
+        options = flush->phase == RELEASING ? kw_survey_build_release(&flush->surveys, frame)
+                                            : kw_survey_build(&flush->surveys, KW_SURVEY_HOLD_MS, frame);
         flush->held_us = kw_worker_now_us(worker);
         if (flush->phase == RELEASING) options.wait_us = HOLD_US;
     } else if (flush->command.len) {
@@ -105,6 +106,8 @@ static bool count_pass(struct flush *flush, const struct kw_survey *survey) {
         memset(flush->passes, 0, sizeof(flush->passes));
         return false;
     }
+    bool is_still = survey->epochs == last->epochs && kw_slot_set_is_empty(&survey->open);
+    if (is_still && memcmp(survey->holders, last->holders, sizeof(last->holders)) == 0) return true;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         bool is_calm = survey->epochs == last->epochs && !kw_slot_set_has(&survey->open, slot);
         flush->passes[slot] = survey->holders[slot] == last->holders[slot] ? flush->passes[slot] + 1 : 0;

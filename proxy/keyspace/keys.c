@@ -145,7 +145,8 @@ static bool verify(struct kw_worker *worker, struct kw_request *parent, const st
 
     struct kw_slot_set moved = before->open;
     kw_slot_set_add_all(&moved, &survey->open);
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+    bool has_same_holders = memcmp(survey->holders, before->holders, sizeof(before->holders)) == 0;
+    for (unsigned slot = 0; !has_same_holders && slot < KW_SLOT_COUNT; slot++) {
         if (survey->holders[slot] != before->holders[slot]) kw_slot_set_add(&moved, slot);
     }
     if (kw_slot_set_is_empty(&moved)) return reply(worker, parent);
@@ -195,8 +196,12 @@ void kw_keyspace_keys_run(struct kw_session *session, const struct kw_command *c
     keys->start_us = kw_worker_now_us(worker);
     keys->filter.ns = session->pipeline.ns;
     keys->filter.pattern = (struct kw_arg){kw_strndup(pattern->data, pattern->len), pattern->len};
-    kw_resp_command_start(&keys->command, 1, "KEYS");
+    struct kw_str selector = {0};
+    kw_keyspace_database_put_selector(&selector, worker, session->pipeline.database);
+    kw_resp_command_start(&keys->command, selector.len ? 2 : 1, "KEYS");
     kw_keyspace_scan_put_pattern(&keys->command, keys->filter.ns, pattern);
+    if (selector.len) kw_str_append(&keys->command, selector.data, selector.len);
+    kw_str_deinit(&selector);
 
     struct kw_str frame = {0};
     struct kw_broadcast_options options = build_step(keys, &frame);

@@ -15,6 +15,12 @@ struct kw_node *kw_keyspace_scan_nth_shard(struct kw_worker *worker, unsigned in
 /* scan.c: appends a pattern for the stored names of a namespace. It may match too much, so filter the reply again. */
 void kw_keyspace_scan_put_pattern(struct kw_str *out, unsigned number, const struct kw_arg *pattern);
 
+/*
+ * database.c: writes the argument that limits a node's KEYS or SCAN to database 0 or a distributed one, in RESP. Writes
+ * nothing unless the nodes are known to have the module, and there are several databases.
+ */
+void kw_keyspace_database_put_selector(struct kw_str *out, const struct kw_worker *worker, unsigned database);
+
 kw_command_handler kw_keyspace_database_cmd_list;
 
 enum { KW_CURSOR_SIZE = 24 };

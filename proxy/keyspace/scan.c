@@ -42,6 +42,7 @@ struct scan {
     struct kw_async_steps steps;
     struct kw_str options; /* owned; MATCH and other options in RESP, without COUNT */
     size_t option_argc;
+    struct kw_str selector;              /* owned; the last argument in RESP, or empty */
     struct kw_reply_names_filter filter; /* owned; the MATCH pattern */
     long long count;                     /* the COUNT argument */
     struct kw_scan_position position;    /* of the current step */
@@ -81,6 +82,7 @@ static bool parse_cursor(const struct kw_arg *arg, unsigned long long *out) {
 static void scan_free(void *context) {
     struct scan *scan = context;
     kw_str_deinit(&scan->options);
+    kw_str_deinit(&scan->selector);
     kw_name_list_deinit(&scan->listed);
     kw_free((char *)(uintptr_t)scan->filter.pattern.data);
     kw_free(scan);
@@ -138,7 +140,9 @@ static bool advance(struct kw_worker *worker, struct kw_request *parent, uint64_
     bool is_catching_up = kw_scan_cursor_slots(&scan->position) != NULL;
     struct kw_slot_set slots = scan->position.moves.slots;
 
-    enum kw_scan_step step = kw_scan_cursor_advance(&scan->position, part->attempt.link->run, node_cursor);
+    /* The module has cursors of its own, so it counts as another process. */
+    uint32_t run = scan->selector.len ? ~part->attempt.link->run : part->attempt.link->run;
+    enum kw_scan_step step = kw_scan_cursor_advance(&scan->position, run, node_cursor);
     /* A key can be on two shards, and a call can span two shards or rounds. Its first page is checked only then. */
     bool may_repeat = is_catching_up || scan->step_count > 1 || step == KW_SCAN_NEXT_SHARD;
     if (has_page && step != KW_SCAN_DISCARD)
@@ -199,10 +203,12 @@ static void send_scan(struct kw_worker *worker, struct kw_request *parent) {
     long long count = scan->count - (long long)scan->found;
     if (kw_scan_cursor_slots(&scan->position) && count < CATCH_UP_COUNT) count = CATCH_UP_COUNT;
     struct kw_str frame = {0};
-    kw_resp_command_start(&frame, scan->option_argc + 2, "SCAN %llu", (unsigned long long)scan->position.cursor.node);
+    kw_resp_command_start(&frame, scan->option_argc + 2 + (scan->selector.len > 0), "SCAN %llu",
+                          (unsigned long long)scan->position.cursor.node);
     kw_str_append(&frame, scan->options.data, scan->options.len);
     kw_str_resp_text(&frame, "COUNT");
     kw_str_resp_count(&frame, (unsigned long long)count);
+    if (scan->selector.len) kw_str_append(&frame, scan->selector.data, scan->selector.len);
     scan->step_count++;
     kw_fan_out_broadcast_more(parent, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
@@ -255,13 +261,17 @@ void kw_keyspace_scan_cmd(struct kw_command_call *call) {
     kw_scan_cursor_open(&scan->position, call->session->worker->server->moves.history, cursor);
     scan->filter.ns = call->session->pipeline.ns;
     parse_options(scan, call);
+    if (call->argc % 2 == 0)
+        kw_keyspace_database_put_selector(&scan->selector, call->session->worker, call->session->pipeline.database);
     scan->step_count = 1;
     scan->steps.next = send_scan;
     struct kw_str frame = {0};
-    kw_resp_command_start(&frame, call->argc - 2, "SCAN %llu", (unsigned long long)scan->position.cursor.node);
+    kw_resp_command_start(&frame, call->argc - 2 + (scan->selector.len > 0), "SCAN %llu",
+                          (unsigned long long)scan->position.cursor.node);
     for (size_t i = 2; i + 1 < call->argc; i += 2)
         put_option(&frame, scan->filter.ns, &call->argv[i], &call->argv[i + 1]);
-    if (call->argc % 2) kw_str_resp_bulk(&frame, call->argv[call->argc - 1].data, call->argv[call->argc - 1].len);
+    if (call->argc % 2) kw_str_resp_text(&frame, ""); /* a syntax error; the client's own text could be a selector */
+    if (scan->selector.len) kw_str_append(&frame, scan->selector.data, scan->selector.len);
     struct kw_broadcast_options options = {
         .merge = merge_scan,
         .only = next_node(call->session->worker, scan),

@@ -39,6 +39,18 @@ bool kw_survey_has_reached(const struct kw_node *node, const void *series) {
     return kw_args_contain(&((const struct kw_survey_series *)series)->nodes, kw_arg_of(node->addr));
 }
 
+static struct kw_broadcast_options broadcast_options(struct kw_survey_series *series) {
+    return (struct kw_broadcast_options){.selects = is_surveyed,
+                                         .context = series,
+                                         .needs_run_id = true,
+                                         .admin = true,
+                                         .reads = true,
+                                         .tolerant = true,
+                                         .is_survey = true,
+                                         .plain = true,
+                                         .delay_us = series->incomplete_us ? RESURVEY_US : 0};
+}
+
 struct kw_broadcast_options kw_survey_build(struct kw_survey_series *series, int hold_ms, struct kw_str *frame) {
     /* While a shard is missing, the transactions of the others must not wait for it too. */
     if (series->incomplete_us) hold_ms = 0;
@@ -51,15 +63,15 @@ struct kw_broadcast_options kw_survey_build(struct kw_survey_series *series, int
         kw_resp_command(frame, "EVAL_RO %s 0 -1 %s %d %d %" PRIu64, kw_lua_database_claims, series->hold_id, hold_ms,
                         series->database, series->since_ms);
     }
-    return (struct kw_broadcast_options){.selects = is_surveyed,
-                                         .context = series,
-                                         .needs_run_id = true,
-                                         .admin = true,
-                                         .reads = true,
-                                         .tolerant = true,
-                                         .is_survey = true,
-                                         .plain = true,
-                                         .delay_us = series->incomplete_us ? RESURVEY_US : 0};
+    return broadcast_options(series);
+}
+
+struct kw_broadcast_options kw_survey_build_release(struct kw_survey_series *series, struct kw_str *frame) {
+    if (series->database == KW_SURVEY_ALL_DATABASES)
+        kw_resp_command(frame, "KW.HOLD %s 0 ALL", series->hold_id);
+    else
+        kw_resp_command(frame, "KW.HOLD %s 0 %d", series->hold_id, series->database);
+    return broadcast_options(series);
 }
 
 /* ---- Replies */
@@ -90,9 +102,10 @@ static void add_slots(struct kw_survey *survey, struct kw_slot_set *all, const r
     uint32_t process = process_of(reply);
     struct kw_slot_set slots = {0};
     if (!kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges))) return;
-    for (unsigned slot = kw_slot_set_next(&slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&slots, slot + 1)) {
-        survey->holders[slot] += process;
-        kw_slot_set_add(all, slot);
+    kw_slot_set_add_all(all, &slots);
+    for (unsigned word = 0; word < KW_ARRAY_LEN(slots.bits); word++) {
+        for (uint64_t bits = slots.bits[word]; bits; bits &= bits - 1)
+            survey->holders[64 * word + (unsigned)__builtin_ctzll(bits)] += process;
     }
 }
 

@@ -40,6 +40,9 @@ void kw_survey_series_deinit(struct kw_survey_series *series);
 /* Writes a survey to `frame`, and returns how to broadcast it. With `hold_ms` 0, it releases the holds. */
 struct kw_broadcast_options kw_survey_build(struct kw_survey_series *series, int hold_ms, struct kw_str *frame);
 
+/* Likewise, but only releases the holds. The replies mean nothing. */
+struct kw_broadcast_options kw_survey_build_release(struct kw_survey_series *series, struct kw_str *frame);
+
 /* Selects the nodes of the last survey, for struct kw_broadcast_options. */
 bool kw_survey_has_reached(const struct kw_node *node, const void *series);
 

@@ -108,8 +108,13 @@ static void *fake_Alloc(size_t size) {
     return malloc(size);
 }
 
+static void *fake_Realloc(void *memory, size_t size) {
+    server.allocations += !memory;
+    return realloc(memory, size);
+}
+
 static void fake_Free(void *memory) {
-    server.allocations--;
+    server.allocations -= memory != NULL;
     free(memory);
 }
 
@@ -432,6 +437,9 @@ static int fake_KeyType(rm_key *key) { return key ? RM_TYPE_HASH : RM_TYPE_EMPTY
 static long long fake_GetAbsExpire(rm_key *key) { return key->expires ? 1 : RM_NO_EXPIRY; }
 static int fake_SetAbsExpire(rm_key *key, long long at_ms) { return key ? RM_OK : RM_ERROR; }
 static void fake_CloseKey(rm_key *key) { if (key) server.open_keys--; }
+static unsigned long long fake_DbSize(rm_context *c) { return 0; }
+static rm_string *fake_RandomKey(rm_context *c) { return NULL; }
+static rm_user *fake_GetModuleUserFromUserName(rm_string *name) { return NULL; }
 static int fake_Scan(rm_context *c, rm_cursor *cursor, void (*fn)(rm_context *, rm_string *, rm_key *, void *), void *data) { return 0; }
 /* clang-format on */
 
@@ -445,6 +453,8 @@ static int look_up(const char *name, void *target) {
     }
     RM_REQUIRED_API(PROVIDE)
     PROVIDE(int, GetModuleOptionsAll, void)
+    PROVIDE(void *, Realloc, void *, size_t)
+    PROVIDE(rm_user *, GetModuleUserFromUserName, rm_string *)
     return RM_ERROR;
 }
 

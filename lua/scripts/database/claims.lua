@@ -43,11 +43,23 @@ for slot, direction, peer in rest:gmatch('%[(%d+)%-(.)%-(%x+)%]') do
     end
   end
 end
+
+-- CLUSTER INFO would visit every slot again. Its count is needed only if the ranges are too many to add up quickly.
+local assigned = 0
+if #nodes > 4096 then
+  assigned = tonumber(redis.call('CLUSTER', 'INFO'):match('cluster_slots_assigned:(%d+)'))
+else
+  for ranges in nodes:gmatch('connected( [%d %-]+)') do
+    for first, last in ranges:gmatch(' (%d+)%-?(%d*)') do
+      assigned = assigned + (tonumber(last) or first) - first + 1
+    end
+  end
+end
 return {
   flags:find('master') and id or '',
   incarnation,
   tonumber(epoch),
-  tonumber(redis.call('CLUSTER', 'INFO'):match('cluster_slots_assigned:(%d+)')),
+  assigned,
   table.concat(slots, ','),
   table.concat(open, ','),
   targets,

@@ -2,6 +2,7 @@
 -- FLUSHDB. Deletes one page of this node's keys, and returns the next cursor. ARGV[3] is the cursor, and ARGV[4]
 -- is the ID of the flush's hold, or empty. Inside MULTI, a database in one slot is deleted at once: ARGV is then the
 -- command, and the reply is OK.
+--#include enter_slot
 --#include selected
 --#include ../events
 
@@ -39,8 +40,10 @@ local function new_keys(action)
   return names and not names.err and names or {}
 end
 
+local may_have_copies = not database_keys.ask_module() or database_keys.count_hidden() > 0
+
 -- A node that imports a slot may have the hidden copy of another database's key (../migration/send_part.lua).
-if database_keys.are_alone() and not tostring(redis.pcall('CLUSTER', 'NODES')):find('-<-', 1, true) then
+if database_keys.are_alone() and not (may_have_copies and tostring(redis.pcall('CLUSTER', 'NODES')):find('-<-', 1, true)) then
   redis.call('FLUSHDB', 'ASYNC')
   new_keys('STOP')
   return '0'

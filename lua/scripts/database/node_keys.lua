@@ -3,6 +3,8 @@
 -- ARGV[1] has the key prefix and the slot of each of databases 1 to 15, without separators, or is empty if database 0 is
 -- the only one. A prefix starts with "{" if the database is in one slot, and with "<" if it is distributed. ARGV[2] is
 -- the number of the selected database.
+--
+-- The module has exact counts. Without it, they come from listing or sampling the keys.
 --#include slot_keys
 
 local function node_keys()
@@ -12,20 +14,24 @@ local function node_keys()
     prefixes[#prefixes + 1], slots[#slots + 1] = prefix, slot
   end
   local keys = { prefixes = prefixes }
-  local used -- bit n is clear if database n has no keys in its slot; nil if that is unknown
+  local sizes -- by prefix, as the module reports them; nil without it
   local hidden -- the number of keys that a change of the key families hides, or nil if there is no change
-  local internal, internal_in = 0, {} -- the number of Keyway's own keys, and of those in each database's slot
+  local internal = 0 -- the number of Keyway's own keys
 
-  -- Takes a reply to INFO keyway_databases, in which the module tells which databases need no counting. Returns true if
-  -- it does.
-  function keys.skip_unused(info)
-    used = type(info) == 'string' and tonumber(string.match(info, '\nkeyway_used_databases:(%d+)')) or nil
-    hidden = used and tonumber(string.match(info, '\nkeyway_hidden_keys:(%d+)'))
-    internal = used and tonumber(string.match(info, '\nkeyway_internal_keys:(%d+)')) or 0
-    for slot, count in string.gmatch(used and info or '', '\nkeyway_copies_in_slot_(%d+):(%d+)') do
-      internal_in[slot] = tonumber(count)
+  -- Takes a reply to INFO keyway_databases. Returns true if it has the module's counts.
+  function keys.read_counts(info)
+    local start = type(info) == 'string' and string.find(info, '# keyway_databases', 1, true)
+    if not start then
+      return false
     end
-    return used ~= nil
+    local counts = string.match(info, '\nkeyway_database_keys:([^\r]*)', start)
+    sizes = counts and {}
+    for prefix, size in string.gmatch(counts or '', '(.%w+.)(%d+)') do
+      sizes[prefix] = tonumber(size)
+    end
+    hidden = tonumber(string.match(info, '\nkeyway_hidden_keys:(%d+)', start))
+    internal = tonumber(string.match(info, '\nkeyway_internal_keys:(%d+)', start)) or 0
+    return sizes ~= nil
   end
 
   -- Returns the number of keys that belong to no database, according to that reply.
@@ -33,14 +39,8 @@ local function node_keys()
     return (hidden or 0) + internal
   end
 
-  -- Asks the module for the same. Returns the number of all keys on this node, or nil if it has not responded.
   function keys.ask_module()
-    local info = redis.pcall('INFO', 'keyspace', 'keyway_databases')
-    return keys.skip_unused(info) and tonumber(string.match(info, '\ndb0:keys=(%d+)') or 0) or nil
-  end
-
-  local function may_use_slot(database)
-    return not used or bit.band(used, 2 ^ database) ~= 0
+    return keys.read_counts(redis.pcall('INFO', 'keyway_databases'))
   end
 
   local slot_sizes = {}
@@ -52,12 +52,7 @@ local function node_keys()
 
   -- Counting a slot's keys fails if the node's ACL denies it. All databases are then counted like distributed ones.
   function keys.is_denied()
-    for database = 1, #prefixes do
-      if may_use_slot(database) then
-        return type(slot_size_of(database)) == 'table'
-      end
-    end
-    return false
+    return not sizes and #prefixes > 0 and type(slot_size_of(1)) == 'table'
   end
 
   function keys.database_of(name)
@@ -77,12 +72,12 @@ local function node_keys()
 
   -- Returns true if the node has too many keys to count those of the distributed databases.
   function keys.is_estimated()
-    return (keys.is_denied() or string.find(ARGV[1], '<')) and redis.call('DBSIZE') > MAX_LISTED
+    return not sizes and (keys.is_denied() or string.find(ARGV[1], '<')) and redis.call('DBSIZE') > MAX_LISTED
   end
 
   -- Returns the number of keys by database. Only the entries of distributed databases are meaningful.
   local function count_distributed()
-    local sizes, names, weight = {}, {}, 1
+    local counts, names, weight = {}, {}, 1
     if keys.is_estimated() then
       weight = redis.call('DBSIZE') / SAMPLE_SIZE
       for i = 1, SAMPLE_SIZE do
@@ -93,19 +88,20 @@ local function node_keys()
     end
     for _, name in ipairs(names) do
       local database = keys.database_of(name)
-      sizes[database] = (sizes[database] or 0) + weight
+      counts[database] = (counts[database] or 0) + weight
     end
-    return sizes
+    return counts
   end
 
   local distributed_sizes
 
   -- Returns the number of keys that a numbered database has on this node.
   function keys.size_of(database)
-    if not keys.is_distributed(database) then
-      local slot_size = may_use_slot(database) and slot_size_of(database) or 0
-      local slot = slots[database]
-      return slot_size > 0 and slot_keys(prefixes[database], slot, slot_size).count(internal_in[slot]) or 0
+    if sizes then
+      return sizes[prefixes[database]] or 0
+    elseif not keys.is_distributed(database) then
+      local slot_size = slot_size_of(database)
+      return slot_size > 0 and slot_keys(prefixes[database], slots[database], slot_size).count() or 0
     end
     distributed_sizes = distributed_sizes or count_distributed()
     return math.floor((distributed_sizes[database] or 0) + 0.5)
@@ -119,12 +115,11 @@ local function node_keys()
     return size
   end
 
-  -- `node_size` is the number of all keys, if the caller knows it.
-  function keys.count(node_size)
+  function keys.count()
     if selected > 0 then
       return keys.size_of(selected)
     end
-    return math.max((node_size or redis.call('DBSIZE')) - size_of_numbered() - keys.count_hidden(), 0)
+    return math.max(redis.call('DBSIZE') - size_of_numbered() - keys.count_hidden(), 0)
   end
 
   -- Returns true if database 0 is selected, and no other is known to have a key on this node.
@@ -137,8 +132,10 @@ local function node_keys()
   end
 
   function keys.page(cursor)
-    keys.ask_module()
-    local reply, names = redis.call('SCAN', cursor, 'MATCH', (prefixes[selected] or '') .. '*', 'COUNT', 5000), {}
+    local reply, names = redis.pcall('SCAN', cursor, 'COUNT', 5000, 'KW.DB:' .. (prefixes[selected] or '+' .. ARGV[1])), {}
+    if reply.err then -- the node has no module
+      reply = redis.call('SCAN', cursor, 'MATCH', (prefixes[selected] or '') .. '*', 'COUNT', 5000)
+    end
     for _, name in ipairs(reply[2]) do
       names[#names + 1] = keys.is_selected(name) and name or nil
     end

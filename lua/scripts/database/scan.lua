@@ -1,11 +1,10 @@
 --keyway
--- SCAN in a database in one slot. ARGV is the command. The proxy applies MATCH.
---#include enter_slot
+-- SCAN in a database in one slot. ARGV is the command. Without the module, the proxy applies MATCH.
+--#include selector
 --#include slot_keys
 
-local database_keys = slot_keys(slot_prefix)
 local NODE_CURSORS = 2 ^ 52 -- cursors from this value on contain a cursor of the node's own SCAN
-local count, wanted_type = 10, nil
+local count, pattern, wanted_type = 10, '*', nil
 if #ARGV[2] > 20 or not string.find(ARGV[2], '^%d*$') then
   return redis.error_reply('ERR invalid cursor')
 end
@@ -13,6 +12,8 @@ for i = 3, #ARGV, 2 do
   local option, value = string.upper(ARGV[i]), ARGV[i + 1]
   if not value or option ~= 'MATCH' and option ~= 'COUNT' and option ~= 'TYPE' then
     return redis.error_reply('ERR syntax error')
+  elseif option == 'MATCH' then
+    pattern = value
   elseif option == 'TYPE' then
     wanted_type = string.lower(value)
   elseif option == 'COUNT' then
@@ -26,6 +27,19 @@ for i = 3, #ARGV, 2 do
   end
 end
 
+local options = { 'COUNT', string.format('%.0f', math.min(count, ALL)), 'MATCH', slot_prefix .. pattern }
+for _, word in ipairs(wanted_type and { 'TYPE', wanted_type, selector } or { selector }) do
+  options[#options + 1] = word
+end
+local listed = redis.pcall('SCAN', ARGV[2], unpack(options))
+if not listed.err then
+  for i, name in ipairs(listed[2]) do
+    listed[2][i] = string.sub(name, #slot_prefix + 1)
+  end
+  return listed
+end
+
+local database_keys = slot_keys(slot_prefix)
 local page = {}
 local function add(name)
   local key_type = redis.call('TYPE', name).ok

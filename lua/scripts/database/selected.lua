@@ -3,7 +3,8 @@
 --   count()        the number of keys, which is an estimate for a large database
 --   page(cursor)   some names and the next cursor; the first and the last cursor are '0'
 --   random()       one name, or false
---#include enter_slot
+--
+-- It follows enter_slot.lua.
 --#include node_keys
 
 local database_keys = slot_prefix and slot_keys(slot_prefix) or node_keys()

@@ -23,11 +23,10 @@ local function slot_keys(prefix, slot, slot_size)
     return names
   end
 
-  -- The count for a large database is that of its slot, so that it takes constant time. `internal` is the number of
-  -- Keyway's own keys in the slot, or nil.
-  function keys.count(internal)
+  -- The count for a large database is that of its slot, so that it takes constant time.
+  function keys.count()
     if slot and slot_size > MAX_LISTED then
-      return math.max(slot_size - (internal or 0), 0)
+      return slot_size
     end
     return #keys.list(ALL)
   end

@@ -12,13 +12,47 @@ local function matching_names(names)
   return names
 end
 
+-- Runs a command for this database alone (base/database_selector.h). That fails on a node without the module.
+local function run_selected(args)
+  args[args.n + 1] = 'KW.DB:' .. prefix
+  return try(unpack(args, 1, args.n + 1))
+end
+
+local function is_error(reply)
+  return type(reply) == 'table' and reply.err
+end
+
+-- The module finds a distributed database by the pattern.
+local function run_listing(args)
+  local reply = prefix:sub(1, 1) == '{' and run_selected(args)
+  return reply and not reply.err and reply or run(args)
+end
+
+local function list_all()
+  return run_listing({ 'KEYS', prefix .. '*', n = 2 })
+end
+
 function handlers.dbsize(args)
-  local names = args.n == 1 and try('KEYS', prefix .. '*') or run(args)
+  if args.n > 1 then
+    return try(args[1], '') -- the server's error; the script's own argument could be a selector
+  end
+  local size = run_selected(args)
+  if not is_error(size) then
+    return size
+  end
+  local names = list_all()
   return names.err and names or #names
 end
 
 function handlers.randomkey(args)
-  local names = args.n == 1 and try('KEYS', prefix .. '*') or run(args)
+  if args.n > 1 then
+    return try(args[1], '')
+  end
+  local name = run_selected(args)
+  if not is_error(name) then
+    return name and to_client(name)
+  end
+  local names = list_all()
   if names.err then
     return names
   elseif names[1] then
@@ -35,7 +69,7 @@ function handlers.flushdb(args)
   if prefix:sub(1, 1) == '<' then
     return try('FLUSHDB', prefix)
   end
-  local names = try('KEYS', prefix .. '*')
+  local names = list_all()
   names[1] = names[1] or prefix -- a read-only script must fail even if the database is empty
   for _, name in ipairs(names) do
     local reply = try('UNLINK', name)
@@ -48,6 +82,8 @@ end
 --#end
 
 --#if families
+local run_listing = run
+
 -- A stored name can have braces anywhere, so the node's pattern only requires the first and last few characters, in order.
 local function widen(pattern)
   if type(pattern) ~= 'string' and type(pattern) ~= 'number' then
@@ -73,9 +109,12 @@ end
 --#end
 
 function handlers.keys(args)
+  if args.n ~= 2 then
+    return try(args[1])
+  end
   local pattern = args[2]
   args[2] = widen(pattern)
-  local names = run(args)
+  local names = run_listing(args)
   return names.err and names or matching_names(names, pattern)
 end
 
@@ -86,10 +125,13 @@ function handlers.scan(args)
       pattern, args[at + 1] = args[at + 1], widen(args[at + 1])
     end
   end
-  if not pattern and args.n % 2 == 0 then
+  if args.n % 2 == 1 then
+    args[args.n] = args.n > 1 and '' or args[1] -- a syntax error either way, but not a selector
+    return run(args)
+  elseif not pattern then
     args[args.n + 1], args[args.n + 2], args.n = 'MATCH', widen('*'), args.n + 2
   end
-  local reply = run(args)
+  local reply = run_listing(args)
   reply[2] = reply[2] and matching_names(reply[2], pattern or '*')
   return reply
 end

@@ -16,7 +16,6 @@
 #include "module/lease/idle.h"
 #include "module/lease/stall.h"
 #include "module/lib/assert.h"
-#include "module/lib/internal_keys.h"
 #include "module/lib/reply.h"
 #include "module/marks/batches.h"
 #include "module/marks/marks.h"
@@ -28,6 +27,7 @@
 #include "module/server/client.h"
 #include "module/server/clock.h"
 #include "module/server/context.h"
+#include "module/server/key_index.h"
 #include "module/server/pause.h"
 #include "module/server/stable_slots.h"
 #include "module/txn/node/lock_index.h"
@@ -213,6 +213,7 @@ static void store_state(struct kw_text key, const char state[KW_PART_STATE_SIZE]
 static bool unlink_key(struct open_key opened) {
     if (rm.KeyType(opened.key) == RM_TYPE_EMPTY) return false;
     rm.UnlinkKey(opened.key);
+    kw_key_index_remove(kw_text_of(opened.name));
     rm.Replicate(current.context, "UNLINK", "s", opened.name);
     return true;
 }
@@ -221,7 +222,6 @@ static void remove_key(struct kw_text key) {
     struct open_key opened = open_named(key);
     (void)unlink_key(opened);
     close_named(opened);
-    kw_internal_keys_remove(key);
 }
 
 static void evict(struct kw_text key) {

@@ -1,14 +1,15 @@
-/* The key names of the numbered databases, and a script's KEYS, SCAN, DBSIZE and RANDOMKEY. */
+/*
+ * The key names of the numbered databases, and a script's KEYS, SCAN, DBSIZE and RANDOMKEY. Each shard answers those
+ * for its part of the database (module/keyspace/listing.h).
+ */
 #include <ctype.h>
 #include <string.h>
 
+#include "base/database_selector.h"
 #include "base/family_patterns.h"
 #include "base/glob.h"
-#include "module/lib/internal_keys.h"
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/shards.h"
-
-enum { MAX_COUNTED_KEYS = 10000, RANDOM_ATTEMPTS = 100 };
 
 size_t kw_emulator_database_prefix_length(struct kw_text text) {
     size_t end = 3;
@@ -62,15 +63,40 @@ static struct kw_text_list visible_names(struct kw_emulator *e, struct kw_text_l
     return kw_builder_list(&visible);
 }
 
-static struct kw_text_list local_keys(struct kw_emulator *e, struct kw_text pattern) {
-    return visible_names(
-        e, kw_reply_strings(e->arena, kw_emulator_query_node(e, LIST(TEXT("KEYS"), widen(e, pattern)))), pattern);
+struct kw_text kw_emulator_database_selector(struct kw_emulator *e, struct kw_text prefix) {
+    if (prefix.len) return kw_arena_join(e->arena, LIST(TEXT(KW_DATABASE_SELECTOR), prefix));
+    return kw_arena_join(e->arena, LIST(TEXT(KW_DATABASE_SELECTOR "!"), e->hop->database_prefixes));
 }
 
-struct kw_text kw_emulator_database_scan_page(struct kw_emulator *e, struct kw_text *cursor,
+/* Returns the prefix in the command's own selector, or an empty text if it has none. */
+static struct kw_text selected_prefix(const struct kw_emulator *e) {
+    struct kw_text last = e->argv.items[e->argv.count - 1];
+    bool has_selector = kw_key_is_selected_listing(e->name, (int)e->argv.count, last);
+    return has_selector ? kw_text_from(last, strlen(KW_DATABASE_SELECTOR)) : TEXT("");
+}
+
+static struct kw_text run_listing(struct kw_emulator *e, struct kw_text shard, size_t index, const void *data) {
+    (void)shard, (void)index, (void)data;
+    struct kw_text *argv = kw_arena_copy_list(e->arena, e->argv);
+    argv[0] = kw_arena_join(e->arena, LIST(TEXT("KW."), e->name));
+    struct kw_text reply = kw_emulator_query_node(e, (struct kw_text_list){argv, e->argv.count});
+    return kw_reply_head(reply).type == '_' ? kw_emulator_null_reply(e, false) : reply;
+}
+
+/* If the command selects a database in one slot, runs it on that slot's shard, sets the reply and returns true. */
+static bool run_in_slot(struct kw_emulator *e, struct kw_text *reply) {
+    struct kw_text prefix = selected_prefix(e), *replies;
+    if (!kw_key_is_in_slot_database(prefix)) return false;
+    struct kw_text shard = kw_key_internal_name(e->arena, kw_key_slot(prefix), "shard", TEXT(""));
+    *reply = kw_emulator_each(e, LIST(shard), false, run_listing, NULL, &replies);
+    if (!reply->len) *reply = replies[0];
+    return true;
+}
+
+struct kw_text kw_emulator_database_scan_page(struct kw_emulator *e, struct kw_text selector, struct kw_text *cursor,
                                               struct kw_text_list *names) {
     struct kw_text reply = kw_emulator_query_node(
-        e, LIST(TEXT("SCAN"), *cursor, TEXT("COUNT"), kw_arena_integer(e->arena, KW_EMULATOR_PAGE_KEYS)));
+        e, LIST(TEXT("KW.SCAN"), *cursor, TEXT("COUNT"), kw_arena_integer(e->arena, KW_EMULATOR_PAGE_KEYS), selector));
     struct kw_text_list page = kw_reply_elements(e->arena, reply);
     *names = page.count == 2 ? kw_reply_strings(e->arena, page.items[1]) : (struct kw_text_list){0};
     *cursor = page.count == 2 ? kw_reply_string(page.items[0]) : TEXT("");
@@ -94,11 +120,17 @@ static struct kw_text_list join_names(struct kw_emulator *e, struct kw_text_list
 
 static struct kw_text list_keys(struct kw_emulator *e, struct kw_text shard, size_t index, const void *data) {
     (void)shard, (void)index, (void)data;
-    return kw_emulator_array_reply(e, local_keys(e, e->argv.items[e->argv.count - 1]));
+    struct kw_text pattern = e->argv.items[1];
+    struct kw_text selector = kw_emulator_database_selector(e, kw_emulator_database_of(e, pattern));
+    struct kw_text reply = kw_emulator_query_node(e, LIST(TEXT("KW.KEYS"), widen(e, pattern), selector));
+    if (kw_reply_is_error(reply)) return reply;
+    return kw_emulator_array_reply(e, visible_names(e, kw_reply_strings(e->arena, reply), pattern));
 }
 
 struct kw_text kw_emulator_database_keys(struct kw_emulator *e) {
     struct kw_text_list parts;
+    struct kw_text reply;
+    if (run_in_slot(e, &reply)) return reply;
     struct kw_text error = kw_emulator_shards_cover_slots(e, list_keys, &parts);
     return error.len ? error : kw_emulator_array_reply(e, join_names(e, parts));
 }
@@ -108,6 +140,7 @@ struct kw_text kw_emulator_database_scan(struct kw_emulator *e) {
     uint64_t cursor, next = 0;
     struct kw_text_list shards;
     struct kw_text pattern = TEXT("*"), reply;
+    if (run_in_slot(e, &reply)) return reply;
     if (e->argv.count < 2 || !kw_text_to_number(e->argv.items[1], INT64_MAX, &cursor))
         return TEXT("-ERR invalid cursor\r\n");
     if ((reply = kw_emulator_shards_find(e, &shards)).len) return reply;
@@ -119,7 +152,10 @@ struct kw_text kw_emulator_database_scan(struct kw_emulator *e) {
     argv[1] = kw_arena_integer(e->arena, (long long)(cursor / shards.count));
     for (size_t i = 2; i + 1 < e->argv.count; i += 2)
         if (kw_text_is(argv[i], "match")) argv[i + 1] = widen(e, pattern = e->argv.items[i + 1]);
-    reply = kw_emulator_send(e, (struct kw_text_list){argv, e->argv.count}, 0);
+    argv[0] = TEXT("KW.SCAN");
+    struct kw_text selector = kw_emulator_database_selector(e, kw_emulator_database_of(e, pattern));
+    reply =
+        kw_emulator_query_node(e, kw_emulator_concat(e, (struct kw_text_list){argv, e->argv.count}, LIST(selector)));
     struct kw_text_list page = kw_reply_elements(e->arena, reply);
     if (page.count != 2 || !kw_text_to_number(kw_reply_string(page.items[0]), UINT64_MAX, &next))
         return kw_journal_record(e->hop, reply);
@@ -131,57 +167,33 @@ struct kw_text kw_emulator_database_scan(struct kw_emulator *e) {
     return kw_journal_record(e->hop, kw_builder_contents(&result));
 }
 
-/* On a large shard, the count is an estimate that takes constant time. */
 static struct kw_text count_local_keys(struct kw_emulator *e, struct kw_text shard, size_t index, const void *data) {
     (void)shard, (void)index, (void)data;
-    uint64_t size = (uint64_t)kw_reply_head(kw_emulator_query_node(e, LIST(TEXT("DBSIZE")))).integer;
-    if (size <= MAX_COUNTED_KEYS) return kw_emulator_integer_reply(e, (long long)local_keys(e, TEXT("*")).count);
-    struct kw_text rest = e->hop->database_prefixes;
-    size -= (uint64_t)kw_internal_keys_count(KW_NO_SLOT);
-    for (size_t length; (length = kw_emulator_database_prefix_length(rest)); rest = kw_text_from(rest, length)) {
-        if (rest.data[0] != '{') continue;
-        int number = kw_key_slot((struct kw_text){rest.data, length});
-        struct kw_text slot = kw_arena_integer(e->arena, number);
-        size += (uint64_t)kw_internal_keys_count(number);
-        size -= (uint64_t)kw_reply_head(kw_emulator_query_node(e, LIST(TEXT("CLUSTER"), TEXT("COUNTKEYSINSLOT"), slot)))
-                    .integer;
-    }
-    return kw_emulator_integer_reply(e, (long long)(size - (uint64_t)e->hop->step->server->features.count_hidden()));
+    return kw_emulator_query_node(e, LIST(TEXT("KW.DBSIZE"), kw_emulator_database_selector(e, selected_prefix(e))));
 }
 
 struct kw_text kw_emulator_database_dbsize(struct kw_emulator *e) {
     struct kw_text_list sizes;
+    struct kw_text reply;
+    if (run_in_slot(e, &reply)) return reply;
     struct kw_text error = kw_emulator_shards_call_each(e, count_local_keys, &sizes);
     return error.len ? error : kw_emulator_integer_reply(e, kw_emulator_sum(sizes.items, sizes.count));
 }
 
 static struct kw_text pick_local_key(struct kw_emulator *e, struct kw_text shard, size_t index, const void *data) {
     (void)shard, (void)index, (void)data;
-    struct kw_text_list names = {0};
-    for (int i = 0; i < RANDOM_ATTEMPTS && !names.count; i++) {
-        struct kw_reply_token name = kw_reply_head(kw_emulator_query_node(e, LIST(TEXT("RANDOMKEY"))));
-        if (name.type != '$') break;
-        names = visible_names(e, LIST(name.text), TEXT("*"));
-    }
-    struct kw_text reply = kw_emulator_array_reply(e, names), cursor = TEXT("0");
-    /* Nearly all keys belong to other databases. */
-    for (bool searches = !names.count; searches;) {
-        struct kw_arena arena = {0};
-        struct kw_emulator page = *e;
-        page.arena = &arena;
-        struct kw_text error = kw_emulator_database_scan_page(&page, &cursor, &names);
-        names = visible_names(&page, names, TEXT("*"));
-        reply = error.len ? error : kw_emulator_array_reply(e, (struct kw_text_list){names.items, names.count > 0});
-        cursor = kw_arena_copy(e->arena, cursor);
-        searches = !error.len && !names.count && !kw_text_is(cursor, "0");
-        kw_arena_deinit(&arena);
-    }
-    return reply;
+    struct kw_text reply =
+        kw_emulator_query_node(e, LIST(TEXT("KW.RANDOMKEY"), kw_emulator_database_selector(e, selected_prefix(e))));
+    struct kw_reply_token key = kw_reply_head(reply);
+    if (key.type != '$') return kw_reply_is_error(reply) ? reply : TEXT("*0\r\n");
+    return kw_emulator_array_reply(e, LIST(e->hop->step->server->features.client_name(e->arena, key.text)));
 }
 
 struct kw_text kw_emulator_database_randomkey(struct kw_emulator *e) {
     struct kw_text_list names;
-    struct kw_text reply = kw_emulator_shards_call_each(e, pick_local_key, &names);
+    struct kw_text reply;
+    if (run_in_slot(e, &reply)) return reply;
+    reply = kw_emulator_shards_call_each(e, pick_local_key, &names);
     if (reply.len) return reply;
     names = join_names(e, names);
     if (!names.count) return kw_emulator_null_reply(e, false);

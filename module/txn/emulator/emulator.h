@@ -80,8 +80,10 @@ struct kw_text kw_emulator_database_prefix(const struct kw_hop *h, struct kw_tex
 size_t kw_emulator_database_prefix_length(struct kw_text text);
 /* Returns true for a stored key that no client may see. */
 bool kw_emulator_database_is_hidden(const struct kw_emulator *e, struct kw_text name);
-/* Sets the node's next names, and advances the cursor. Returns an error or an empty text. */
-struct kw_text kw_emulator_database_scan_page(struct kw_emulator *e, struct kw_text *cursor,
+/* Returns the selector (base/database_selector.h) of the database with that prefix. */
+struct kw_text kw_emulator_database_selector(struct kw_emulator *e, struct kw_text prefix);
+/* Sets the node's next selected names, and advances the cursor. Returns an error or an empty text. */
+struct kw_text kw_emulator_database_scan_page(struct kw_emulator *e, struct kw_text selector, struct kw_text *cursor,
                                               struct kw_text_list *names);
 
 /* ---- The handlers that are not in command.c */

@@ -1,4 +1,5 @@
 /* A script's FLUSHDB and FLUSHALL. They hold back other transactions like a client's flush (node/flush_hold.h). */
+#include "base/database_selector.h"
 #include "cluster/node_list.h"
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/shards.h"
@@ -19,20 +20,21 @@ static bool is_flushed(const struct kw_emulator *e, struct kw_text name) {
     return kw_text_is(e->name, "flushall") || kw_text_equals(kw_emulator_database_of(e, name), flushed_prefix(e));
 }
 
-/* Returns true if the flush must keep keys of other databases, or if finding out would take long. */
+#define ALL_DATABASES TEXT(KW_DATABASE_SELECTOR "!")
+
+static struct kw_text flushed_selector(struct kw_emulator *e) {
+    return kw_text_is(e->name, "flushall") ? ALL_DATABASES : kw_emulator_database_selector(e, flushed_prefix(e));
+}
+
+/* Returns true if the flush must keep keys of other databases. The records of fencing tokens count for database 0. */
 static bool may_have_other_databases(struct kw_emulator *e) {
-    struct kw_text rest = kw_text_is(e->name, "flushall") ? TEXT("") : e->hop->database_prefixes;
-    for (size_t length; (length = kw_emulator_database_prefix_length(rest)); rest = kw_text_from(rest, length)) {
-        if (rest.data[0] != '{') return true;
-        struct kw_text slot = kw_arena_integer(e->arena, kw_key_slot((struct kw_text){rest.data, length}));
-        struct kw_text reply = kw_emulator_query_node(
-            e, LIST(TEXT("CLUSTER"), TEXT("GETKEYSINSLOT"), slot, kw_arena_integer(e->arena, KW_EMULATOR_PAGE_KEYS)));
-        struct kw_text_list names = kw_reply_strings(e->arena, reply);
-        if (kw_reply_is_error(reply) || names.count >= KW_EMULATOR_PAGE_KEYS) return true;
-        for (size_t i = 0; i < names.count; i++)
-            if (kw_emulator_database_of(e, names.items[i]).len) return true;
-    }
-    return false;
+    if (kw_text_is(e->name, "flushall")) return false;
+    if (flushed_prefix(e).len) return true;
+    struct kw_text info = kw_emulator_query_node(e, LIST(TEXT("INFO"), TEXT("keyway_databases")));
+    if (!kw_text_contains(info, "keyway_database_keys:")) return true; /* the counts may be too low */
+    struct kw_text all = kw_emulator_query_node(e, LIST(TEXT("KW.DBSIZE"), ALL_DATABASES));
+    struct kw_text flushed = kw_emulator_query_node(e, LIST(TEXT("KW.DBSIZE"), flushed_selector(e)));
+    return kw_reply_is_error(all) || !kw_text_equals(all, flushed);
 }
 
 /* Returns true if the transaction may delete the key. Keys that another transaction has locked are left to that. */
@@ -106,7 +108,7 @@ static struct kw_text delete_page(struct kw_emulator *e, struct kw_text cursor) 
         kw_flush_hold_start_log(holds, hold, s->server->now_ms());
         cursor = TEXT("0");
     }
-    struct kw_text error = kw_emulator_database_scan_page(e, &cursor, &names);
+    struct kw_text error = kw_emulator_database_scan_page(e, flushed_selector(e), &cursor, &names);
     bool is_muted = kw_emulator_mark(e, TEXT("mute"));
     delete_keys(e, names);
     delete_keys(e, created);

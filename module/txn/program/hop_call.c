@@ -30,6 +30,7 @@ static bool reaches_numbered_database(const struct kw_hop *h, const struct kw_se
         if (kw_emulator_database_prefix(h, argv.items[keys.positions[i]]).len)
             return !kw_text_is(command->name, "spublish");
     }
+    if (kw_key_is_selected_listing(command->name, (int)argv.count, argv.items[argv.count - 1])) return true;
     for (size_t i = 1; keys.names.count == 0 && i < argv.count; i++) {
         if (kw_emulator_database_prefix(h, argv.items[i]).len) return selects_database_by_argument(command->name);
     }

@@ -19,7 +19,6 @@
 #include "module/lease/lease.h"
 #include "module/lib/assert.h"
 #include "module/lib/builder.h"
-#include "module/lib/internal_keys.h"
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/mover/draft_sources.h"
@@ -29,6 +28,7 @@
 #include "module/server/call.h"
 #include "module/server/clock.h"
 #include "module/server/info.h"
+#include "module/server/key_index.h"
 #include "module/server/script_access.h"
 #include "module/server/stable_slots.h"
 #include "module/txn/locks/admission.h"
@@ -279,7 +279,7 @@ static bool set_fields(struct kw_text hash, struct kw_text_list pairs) {
     rm.SignalModifiedKey(current.context, opened.name);
     if (rm.KeyType(opened.key) == RM_TYPE_EMPTY) {
         event = "del";
-        kw_internal_keys_remove(hash);
+        kw_key_index_remove(hash);
     }
     kw_lock_index_on_step_write(current.context, event, opened.name, pairs);
     close_named(opened);
@@ -295,7 +295,7 @@ static bool remove_key(struct kw_text key) {
         rm.SignalModifiedKey(current.context, opened.name);
         kw_lock_index_on_key_event(current.context, RM_ON_GENERIC, "del", opened.name);
         kw_eviction_guard_on_removal(&guard, key);
-        kw_internal_keys_remove(key);
+        kw_key_index_remove(key);
         kw_key_ages_reset_key(key);
         exists = false;
     }
@@ -743,7 +743,8 @@ bool kw_step_server_divert_call(rm_command *command) {
         return true;
     }
     if (found->is_own && is_secret(words[1])) return true;
-    if (found->denies_scripts || !kw_server_catalog_accepts_argc(found, argc)) return false;
+    bool has_selector = found->first_key == 0 && kw_key_is_selected_listing(name, argc, kw_argument(command, argc - 1));
+    if (found->denies_scripts || !(has_selector || kw_server_catalog_accepts_argc(found, argc))) return false;
     if (found->may_need_caller) {
         diverted.reply = confirm_nothing(command, name, argc);
         if (!diverted.reply.len) return false;

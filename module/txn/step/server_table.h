@@ -67,7 +67,6 @@ struct kw_step_node {
 struct kw_step_features {
     bool (*is_blocked)(struct kw_text key, bool has_started);
     bool (*is_hidden)(struct kw_text key);
-    long long (*count_hidden)(void);
     struct kw_text (*update_name)(struct kw_arena *arena, struct kw_text key);
     struct kw_text (*client_name)(struct kw_arena *arena, struct kw_text key);
     const struct kw_family_patterns *(*patterns)(void);

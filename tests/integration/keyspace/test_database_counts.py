@@ -1,4 +1,4 @@
-"""INFO, DBSIZE and RANDOMKEY skip the numbered databases that a node does not have (module/keyspace/used_databases.c), and stay exact."""
+"""A node's index (module/server/key_index.c) counts and lists each database's keys, however they come and go."""
 
 import re
 
@@ -8,7 +8,6 @@ import harness
 from harness import slot_of, wait_until
 
 TAGS = "db1h db2s db3q db4s db5u db6n db7o db8t db9y db10s db11n db12i db13a db14e db15e".split()
-COMMANDS = ("INFO", "DBSIZE", "RANDOMKEY")
 
 
 def stored(database, name="k"):
@@ -21,7 +20,7 @@ def neighbor(database):
 
 
 class DatabaseCounts(harness.ProxyTest):
-    """Each test has its own cluster, because a node remembers the databases that it has had."""
+    """Each test has its own cluster, which it may restart or reshard."""
 
     @classmethod
     def setUpClass(cls):
@@ -43,39 +42,50 @@ class DatabaseCounts(harness.ProxyTest):
         mask = int(node.info("keyway")["keyway_used_databases"])
         return {n for n in range(16) if mask >> n & 1}
 
-    def cost(self, node, command):
-        """Returns the number of commands in the script that the proxy sends, including the EVAL."""
-        with node.client() as monitor:
-            monitor.ok("MONITOR")
-            self.c.ok(command)
-            node("ECHO", "end")
-            lines = list(iter(lambda: re.sub(rb'.*"ECHO" "end"', b"", monitor.read()), b""))
-        return sum(bool(re.match(rb'\S+ \[0 (lua\]|\S+ "EVAL")', line)) for line in lines)
-
     def assertSizes(self, numbered, in_zero=15):
         info = self.c.ok("INFO")
         self.assertEqual({int(n): int(keys) for n, keys in re.findall(rb"\ndb(\d+):keys=(\d+)", info)}, {0: in_zero, **numbered})
         self.assertNotIn(b"keyway_", info)
+        self.assertEqual(len(self.c("KEYS", "*")), in_zero)
         self.assertEqual(self.c("DBSIZE"), in_zero)
         self.assertEqual({key[:1] for key in self.c.pipeline([("RANDOMKEY",)] * 20)}, {b"0"})
 
     @pytest.mark.core
-    def test_unused_databases_cost_nothing(self):
+    def test_a_database_is_used_only_while_it_has_keys(self):
         node = self.start(1)
-        wait_until(lambda: self.used(node) == set(), what="the search after the start")
-        self.assertEqual([self.cost(node, command) for command in COMMANDS], [2, 3, 3])
         self.assertSizes({})
-        with self.start_proxy({"workers": 1}, self.cluster).client() as other:
-            self.assertNoErrors(other.pipeline([("SELECT", 4), ("GET", "k"), ("SELECT", 3), ("SET", "k", 1)]))
+        self.assertNoErrors(self.c.pipeline([("SELECT", 4), ("SET", "k", 1), ("DEL", "k"), ("SELECT", 3), ("SET", "k", 1), ("SELECT", 0)]))
+        self.assertEqual(self.used(node), {3})
         self.assertSizes({3: 1})
-        self.assertEqual([self.cost(node, command) for command in ("INFO", "DBSIZE")], [4, 5])
+        self.assertEqual(node.info("keyway")["keyway_index_scans"], "0")
+
+    def test_keys_of_a_slot_that_another_node_takes_by_force(self):
+        source = self.start(2)
+        target, slot = self.cluster.nodes[1], slot_of(stored(2))
+        source("SET", stored(2), 1)
+        self.assertSizes({2: 1})
+        target("CLUSTER", "SETSLOT", slot, "NODE", target.id)
+        wait_until(lambda: target("CLUSTER", "BUMPEPOCH") and source("CLUSTER", "COUNTKEYSINSLOT", slot) == 0, 30, "the source to lose it")
+        wait_until(lambda: self.used(source) == set(), what="the repair")
+        self.assertSizes({}, 14)
+
+    def test_evicted_keys(self):
+        node = self.start(1)
+        self.assertNoErrors(self.c.pipeline([("SELECT", 3), *[("SET", i, "x" * 1000, "EX", 1000) for i in range(3000)]]))
+        node("CONFIG", "SET", "maxmemory-policy", "volatile-random", "maxmemory", int(node.info("memory")["used_memory"]) - 1500000)
+        wait_until(lambda: node("DBSIZE") < 2500, what="evictions")
+        node("CONFIG", "SET", "maxmemory", 0)
+        left = node("KEYS", stored(3, "*"))
+        self.assertEqual(sorted(stored(3, name.decode()).encode() for name in self.c("KEYS", "*")), sorted(left))
+        self.assertEqual(self.c.pipeline([("DBSIZE",), ("SELECT", 0)]), [len(left), b"OK"])
+        self.assertSizes({3: len(left)})
 
     def test_without_the_module(self):
         node = self.start(1, module=False)
         node("SET", stored(3), 1)
         self.assertSizes({3: 1})
-        node("FLUSHALL")
-        self.assertEqual([self.cost(node, command) for command in COMMANDS], [17, 18, 18])
+        self.assertEqual(len(self.c("KEYS", "*")), 15)
+        self.assertEqual(self.c.pipeline([("FLUSHDB",), ("SELECT", 3), ("KEYS", "*"), ("SCAN", 0)])[2:], [[b"k"], [b"0", [b"k"]]])
 
     def test_every_way_to_write_a_first_key(self):
         node = self.start(1)
@@ -108,8 +118,7 @@ class DatabaseCounts(harness.ProxyTest):
         node("BGREWRITEAOF")
         wait_until(lambda: node.info("persistence")["aof_rewrite_in_progress"] == "0", what="the rewrite")
         node("SET", stored(12), "in a command")
-        self.assertLessEqual({1, 12}, self.used(node.restart()))
-        wait_until(lambda: self.used(node) == {1, 12}, what="the search")
+        self.assertEqual(self.used(node.restart()), {1, 12})
         wait_until(lambda: self.c("GET", neighbor(1)) == b"0", what="the node to serve")
         self.assertSizes({1: 1, 12: 1})
 
@@ -123,7 +132,7 @@ class DatabaseCounts(harness.ProxyTest):
         wait_until(lambda: replica("DBSIZE") == 16, 30, "the full sync")
         primary("SET", stored(9), "in the stream")
         self.cluster.failover(0)
-        wait_until(lambda: self.used(replica) == {2, 9}, what="the search")
+        wait_until(lambda: self.used(replica) == {2, 9}, what="the stream")
         self.c.ok("SET", neighbor(1), 0)  # the proxy follows the failover
         self.assertSizes({2: 1, 9: 1})
 
@@ -134,7 +143,7 @@ class DatabaseCounts(harness.ProxyTest):
         self.assertSizes({2: 1})
         migrate(source, target, slot)
         wait_until(lambda: source.info("keyspace")["db0"].startswith("keys=6,"), 30, "the source to delete its copies")
-        self.assertEqual(self.used(target), {2})
+        wait_until(lambda: self.used(target) == {2} and self.used(source) == set(), what="the repairs")
         self.assertSizes({2: 1})
 
     def test_a_migration_key_by_key(self):

@@ -120,7 +120,7 @@ class Databases(harness.ProxyTest):
         self.assertNoErrors(c.pipeline([("SET", i, "") for i in range(10001)]))  # too many to list
 
     def test_key_counts_if_a_node_denies_counting_a_slot(self):
-        cluster = harness.Cluster(1)
+        cluster = harness.Cluster(1, module=False)
         self.addCleanup(cluster.stop)
         node = cluster.nodes[0]
         # The proxy would reset the permissions of its restricted user.

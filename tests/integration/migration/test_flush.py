@@ -211,9 +211,9 @@ class KeyByKey(FlushTest):
             with self.subTest(database=database, commands=commands):
                 self.fill()
                 self.move_half()
-                before = self.source.calls("keys") + self.source.calls("scan")
+                before = self.source.calls("kw.keys") + self.source.calls("kw.scan")
                 flush = self.send(database, commands)
-                wait_until(lambda: self.source.calls("keys") + self.source.calls("scan") > before, 30, "the script to reach the source")
+                wait_until(lambda: self.source.calls("kw.keys") + self.source.calls("kw.scan") > before, 30, "the script to reach the source")
                 self.begin()
                 self.finish()
                 self.assert_ok(flush)

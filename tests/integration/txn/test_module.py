@@ -705,6 +705,7 @@ class Commands(ModuleTest):
         self.admin.ok("ACL", "SETUSER", "reports", *rules)
         names = {info[0] for info in self.admin("COMMAND") if info[0].startswith(b"kw.")}
         harmless = {b"kw.slots", b"kw.locked", b"kw.unleased", b"kw.managed", b"kw.collision", b"kw.call", b"kw.call_ro", b"kw.families", b"kw.hides"}
+        harmless |= {b"kw.keys", b"kw.scan", b"kw.dbsize", b"kw.randomkey"}  # they need the permission for the original
         harmless |= {b"kw.bundle", b"kw.created", b"kw.late", b"kw.newkeys", b"kw.mark", b"kw.userlink", b"kw.endmark", b"kw.applied", b"kw.arrived", b"kw.await"}
         harmless |= {b"kw.delivered", b"kw.publish", b"kw.age", b"kw.queued", b"kw.probe", b"kw.probe_ro", b"kw.libraries"}
         harmless |= {b"kw.locked.multi", b"kw.locked.no-lease", b"kw.locked.default", *(name for name in names if name.startswith(b"kw.version."))}
