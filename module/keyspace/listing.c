@@ -22,7 +22,7 @@
 
 enum { TICK_BUDGET = 25000, COMMAND_BUDGET = 125000 }; /* keys, for a scan that the index needs */
 enum { DEFAULT_COUNT = 10, MAX_COUNT_FACTOR = 8, RANDOM_ATTEMPTS = 200, SEARCH_PAGE_KEYS = 1000 };
-enum { EXACT_EXPIRY_KEYS = 1000, EXPIRY_SAMPLE_MS = 1000 };
+enum { EXACT_EXPIRY_KEYS = 1000, EXPIRY_SAMPLE_KEYS = 128, EXPIRY_SAMPLE_MS = 1000 };
 
 /*
  * The lowest bit of a cursor is set if the rest is a position in the index: a group, and a cursor of its set.
@@ -439,7 +439,7 @@ static double sample_expiry(struct query *q) {
     if (count_keys(q->groups) <= EXACT_EXPIRY_KEYS && has_names(q->groups)) {
         (void)scan_index(q, 0, SIZE_MAX);
     } else {
-        for (int i = 0; i < EXACT_EXPIRY_KEYS; i++) {
+        for (int i = 0; i < EXACT_EXPIRY_KEYS && kw_builder_list(&q->found).count < EXPIRY_SAMPLE_KEYS; i++) {
             struct kw_text name = pick_name(q);
             if (name.data) kw_builder_push(&q->found, name);
         }

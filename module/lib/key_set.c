@@ -59,13 +59,20 @@ static struct kw_key_bucket **bucket_for(const struct kw_key_set *set, uint64_t 
     return &set->buckets[hash & mask_for(set, hash)];
 }
 
+/* Rounding saves most calls of the allocator. */
+static size_t bucket_bytes(size_t count) {
+    enum { STEP = 32 };
+    return (sizeof(struct kw_key_bucket) + count * sizeof(union word) + STEP - 1) / STEP * STEP;
+}
+
 static void resize_bucket(struct kw_key_bucket **bucket, size_t count) {
     if (count == 0) {
         rm.Free(*bucket);
         *bucket = NULL;
         return;
     }
-    *bucket = rm.Realloc(*bucket, sizeof(**bucket) + count * sizeof(union word));
+    if (!*bucket || bucket_bytes(count) != bucket_bytes((*bucket)->count))
+        *bucket = rm.Realloc(*bucket, bucket_bytes(count));
     (*bucket)->count = count;
 }
 
@@ -77,12 +84,18 @@ static void append(struct kw_key_bucket **bucket, const union word *words, size_
 
 /* Moves the members of a bucket to where they belong after the number of buckets has changed. */
 static void redistribute(struct kw_key_set *set, struct kw_key_bucket **source) {
-    struct kw_key_bucket *old = *source;
-    size_t step = words_per_member(set);
-    *source = NULL;
-    for (size_t i = 0; i < word_count(old); i += step)
-        append(bucket_for(set, old->words[i].hash), old->words + i, step);
-    rm.Free(old);
+    size_t step = words_per_member(set), kept = 0;
+    for (size_t i = 0; i < word_count(*source); i += step) {
+        union word *member = (*source)->words + i;
+        struct kw_key_bucket **home = bucket_for(set, member->hash);
+        if (home == source) {
+            memmove((*source)->words + kept, member, step * sizeof(*member));
+            kept += step;
+        } else {
+            append(home, member, step);
+        }
+    }
+    resize_bucket(source, kept);
 }
 
 static bool is_power_of_two(size_t number) {
@@ -103,8 +116,8 @@ static void remove_bucket(struct kw_key_set *set) {
     if (is_power_of_two(left)) set->buckets = rm.Realloc(set->buckets, left * sizeof(struct kw_key_bucket *));
 }
 
-static union word *find(const struct kw_key_set *set, struct kw_key_bucket *bucket, struct kw_text name,
-                        uint64_t hash) {
+static inline union word *find(const struct kw_key_set *set, struct kw_key_bucket *bucket, struct kw_text name,
+                               uint64_t hash) {
     for (size_t i = 0; i < word_count(bucket); i += words_per_member(set)) {
         union word *member = bucket->words + i;
         if (member->hash == hash && (!set->has_names || kw_text_equals(name_of(member), name))) return member;

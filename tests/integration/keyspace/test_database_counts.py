@@ -136,6 +136,32 @@ class DatabaseCounts(harness.ProxyTest):
         self.c.ok("SET", neighbor(1), 0)  # the proxy follows the failover
         self.assertSizes({2: 1, 9: 1})
 
+    def test_a_replica_omits_expired_keys_without_deleting_them(self):
+        primary = self.start(1, 1)
+        replica = self.cluster.nodes[1]
+        primary("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        primary("SET", stored(3, "gone"), 1, "PX", 1)
+        primary("SET", stored(3), 1)
+        wait_until(lambda: replica("KEYS", "*", "KW.DB:{db3q}") == [stored(3).encode()], what="the stream and the expiry")
+        self.assertEqual((replica("RANDOMKEY", "KW.DB:{db3q}"), replica("DBSIZE")), (stored(3).encode(), 17))
+
+    def test_a_cursor_in_a_small_database_survives_a_failover(self):
+        self.start(1, 1)
+        self.assertNoErrors(self.c.pipeline([("SELECT", 3), *[("SET", i, 1) for i in range(200)]]))
+        cursor, names = self.c.ok("SCAN", 0, "COUNT", 50)
+        self.cluster.failover(0)
+        self.c.ok("SET", 0, 1)  # the proxy follows the failover
+        cursor, rest = self.c.ok("SCAN", cursor, "COUNT", 1000)
+        self.assertEqual((cursor, sorted(map(int, names + rest))), (b"0", list(range(200))))
+
+    def test_the_nodes_acl_applies_to_a_command_with_a_selector(self):
+        node = self.start(1)
+        node("ACL", "SETUSER", "reports", "on", ">secret", "~*", "+@all", "-keys")
+        with harness.Client(node.port, user="reports", password="secret") as reports:
+            self.assertEqual(reports("DBSIZE", "KW.DB:!"), 15)
+            for command in ("KEYS", "KW.KEYS"):
+                self.assertError(reports(command, "*", "KW.DB:!"), "NOPERM")
+
     def check_migration(self, migrate):
         source = self.start(2)
         target, slot = self.cluster.nodes[1], slot_of(stored(2))
