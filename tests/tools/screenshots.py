@@ -61,7 +61,7 @@ def main(directory, seconds="320"):
         browser.screenshot(os.path.join(directory, name + ".png"), height)
         assert not browser.page_errors(), browser.page_errors()
 
-    shoot("readme", width=1200, height=972)
+    shoot("readme", width=1200, height=1096)
     browser.wait_text("header", "Healthy")
     assert b"total_error_replies:0\r\n" in proxy.client().ok("INFO", "stats"), "readme.png shows errors"
 
