@@ -260,8 +260,11 @@ def test_a_full_server_gets_a_verdict_on_memory(server):
     server("EVAL", "redis.call('SELECT', 2) for i = 1, 70000 do redis.call('ZADD', 'board', i, i) end", 0)
     server("CONFIG", "SET", "maxmemory", server.info("memory")["used_memory"])
     output = " ".join(assess(server.addr, "--duration", "100ms").split())
-    for text in ("short of memory", "Would more shards add memory? Partly.", "completely full", "The key board has about 6"):
+    for text in ("short of memory", "Would more shards add memory? Partly.", "completely full", "The key board has about "):
         assert text in output
+    with server.client() as c:
+        size = c.pipeline([("SELECT", 2), ("MEMORY", "USAGE", "board", "SAMPLES", 0)])[1]
+    assert assess(server.addr, "--duration", "100ms", "--json")["memory"]["largest_key_bytes"] == pytest.approx(size, rel=0.2)
     server("ACL", "SETUSER", "default", "-memory")
     assert assess(server.addr, "--duration", "100ms", "--json")["memory"]["verdict"] == "unknown"
 

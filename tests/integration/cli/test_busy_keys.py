@@ -15,7 +15,7 @@ class BusyBoards(MonitoredTest):
     def test_a_locked_key_has_its_real_size(self):
         boards, stop = [self.cluster.key(shard, "board") for shard in range(2)], threading.Event()
         for board in boards:
-            self.client().ok("EVAL", "for i = 1, 120000 do redis.call('ZADD', KEYS[1], i, i) end", 1, board)
+            self.client().ok("EVAL", "for i = 1, 50000 do redis.call('ZADD', KEYS[1], i, string.rep('p', 200) .. i) end", 1, board)
 
         def play(client):
             transaction = [("MULTI",), ("INCR", "scores"), *[("ZINCRBY", board, 1, 7) for board in boards], ("EXEC",)]
