@@ -137,10 +137,17 @@ static bool read_settings(struct kw_import_source *source) {
     return good;
 }
 
-/* The server checks the permission and the name before the arguments, so an invalid value shows that it would accept a
- * valid one. */
+/*
+ * MULTI makes the server check a command's name and permission without running it. If MULTI or DISCARD is denied,
+ * the invalid arguments keep the command from having any effect.
+ */
 static void check_command(struct kw_import_source *source, const char *name, const char *invalid_args) {
+    redisReply *discard = kw_cli_link_command(source->control, "DISCARD");
+    bool can_discard = kw_redis_reply_is_error(discard, "ERR DISCARD without");
+    freeReplyObject(discard);
+    if (can_discard) freeReplyObject(kw_cli_link_command(source->control, "MULTI"));
     redisReply *reply = kw_cli_link_command(source->control, KW_CLI_TEXT("%s %s", name, invalid_args));
+    if (can_discard) freeReplyObject(kw_cli_link_command(source->control, "DISCARD"));
     const char *error = kw_redis_reply_error(reply, "");
     if (kw_redis_reply_is_error(reply, "NOPERM ") || strcasestr(error, "unknown") != NULL)
         kw_import_job_fail_request(source->job,
