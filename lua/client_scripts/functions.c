@@ -136,7 +136,7 @@ static void emit_function(struct kw_script *function, const void *functions, str
     KW_ASSERT(function->is_function);
     const struct function *row = find(functions, &(struct kw_arg){function->name, function->by_name.len});
     KW_ASSERT(row);
-    struct kw_arg code = {row->code->str, row->code->len};
+    struct kw_arg code = function->text;
     kw_str_append_text(out, "#!lua");
     for (size_t i = 0; i < row->flags->elements && row->flags->element[i]->str; i++) {
         kw_str_printf(out, "%s%s", i ? "," : " flags=", row->flags->element[i]->str);
@@ -150,7 +150,7 @@ static void emit_function(struct kw_script *function, const void *functions, str
     kw_script_facts_append_protected(kw_script_get_facts(function), code, kw_shebang_skip(code.data, code.len),
                                      &library);
     kw_unused_code_strip((struct kw_arg){library.data, library.len}, (struct kw_arg){row->name->str, row->name->len},
-                         out);
+                         NULL, out);
     kw_str_deinit(&library);
     kw_str_printf(out, "\n%s", rest);
 }

@@ -11,6 +11,7 @@
 #include "cluster/discovery/size_limits.h"
 #include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/shebang.h"
+#include "lua/client_scripts/unused_code.h"
 #include "lua/registry/script_registry.h"
 #include "lua/scripts/embedded.h"
 
@@ -174,15 +175,34 @@ struct kw_script *kw_script_of_digest(struct kw_script_cache *cache, struct kw_a
     return find_or_add(cache, &cache->digests, (struct kw_arg){lower, KW_SHA1_HEX});
 }
 
+/*
+ * The built-in functions share no state, so each is analyzed without the others. A user who may run its commands then
+ * needs no preamble, whatever the others call. Only kw_help depends on their definitions.
+ */
+static void extract_built_in(struct kw_arg code, struct kw_arg function, struct kw_str *out) {
+    size_t body = kw_shebang_skip(code.data, code.len);
+    kw_str_append(out, code.data, body);
+    kw_unused_code_strip((struct kw_arg){code.data + body, code.len - body}, function,
+                         kw_arg_is(&function, "kw_help") ? NULL : "define", out);
+}
+
 struct kw_script *kw_script_of_function(struct kw_script_cache *cache, struct kw_arg name) {
     struct kw_script *script = find_or_add(cache, &cache->function_names, name);
     if (script->version == cache->functions_version) return script;
     struct kw_arg code = kw_functions_code(cache->functions, &name);
-    if (!code.data || !kw_arg_same(code, script->text)) set_text(cache, script, code);
+    struct kw_str part = {0};
+    bool is_built_in = code.data && kw_arg_equals(code, kw_lua_library);
+    if (is_built_in) {
+        extract_built_in(code, name, &part);
+        code = (struct kw_arg){part.data, part.len};
+    }
+    if (!code.data || is_built_in != script->is_built_in || !kw_arg_same(code, script->text))
+        set_text(cache, script, code);
     kw_free(script->function);
     script->function = code.data ? kw_strndup(kw_functions_name(cache->functions, &name).data, name.len) : NULL;
     script->function_flags = kw_functions_flags(cache, &name);
-    script->is_built_in = code.data && kw_arg_equals(code, kw_lua_library);
+    script->is_built_in = is_built_in;
+    kw_str_deinit(&part);
     script->version = cache->functions_version;
     return script;
 }

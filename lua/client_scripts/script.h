@@ -25,7 +25,8 @@ struct kw_functions;
 struct kw_script_registry;
 
 struct kw_script {
-    struct kw_arg text; /* owned; a function has its library's. Its data is NULL while it is unknown. */
+    struct kw_arg text; /* owned; a function has its library's, or a built-in one its part. Its data is NULL while it is
+                           unknown. */
     bool is_function;
     bool is_built_in;                 /* a function whose library is exactly that of lua/library/library.h */
     unsigned function_flags;          /* enum kw_function_flag */

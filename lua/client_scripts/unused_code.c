@@ -29,6 +29,7 @@ struct statement {
 
 struct library {
     struct kw_arg function;
+    const char *definer;
     struct kw_lua_token *tokens; /* owned; several of KW_LUA_END follow the last, so that looking ahead is safe */
     size_t token_count;
     struct statement *statements; /* owned; those that can be removed, in order */
@@ -120,13 +121,15 @@ static bool is_other_function(const struct library *library, const struct kw_lua
 /* These return the end of the statement of their kind that starts at `at`, or 0. */
 static size_t match_registration(const struct library *library, size_t at) {
     bool is_api = is_at(library, at, "redis") || is_at(library, at, "server");
-    if (!is_api || !is_at(library, at + 1, ".") || !is_at(library, at + 2, "register_function")) return 0;
-    if (!is_at(library, at + 3, "(") && !is_at(library, at + 3, "{")) return 0;
+    is_api = is_api && is_at(library, at + 1, ".") && is_at(library, at + 2, "register_function");
+    if (!is_api && !(library->definer && is_at(library, at, library->definer))) return 0;
+    size_t args = is_api ? at + 3 : at + 1;
+    if (!is_at(library, args, "(") && !is_at(library, args, "{")) return 0;
     bool is_first = at == 0 || is_at(library, at - 1, ";");
     if (!is_first && (!can_end_expression(&library->tokens[at - 1]) || is_at(library, at - 1, "return"))) return 0;
 
-    size_t end = skip(library, at + 3), name = find_registered_name(library, at + 3, end);
-    return name && is_other_function(library, &library->tokens[name]) && !has_call(library, at + 3, end) ? end : 0;
+    size_t end = skip(library, args), name = find_registered_name(library, args, end);
+    return name && is_other_function(library, &library->tokens[name]) && !has_call(library, args, end) ? end : 0;
 }
 
 static size_t match_definition(const struct library *library, size_t at, const struct kw_lua_token **name) {
@@ -231,8 +234,8 @@ static void append_line_breaks(const char *at, const char *end, struct kw_str *o
     kw_str_append(out, " ", 1);
 }
 
-void kw_unused_code_strip(struct kw_arg code, struct kw_arg function, struct kw_str *out) {
-    struct library library = {.function = function};
+void kw_unused_code_strip(struct kw_arg code, struct kw_arg function, const char *definer, struct kw_str *out) {
+    struct library library = {.function = function, .definer = definer};
     if (tokenize(&library, code)) {
         find_statements(&library);
         find_uses(&library);

@@ -9,6 +9,7 @@
 
 /*
  * Appends the code, which has no shebang, without the registrations of other functions and the local functions and
- * tables that nothing refers to. Line numbers do not change. The code may be any bytes.
+ * tables that nothing refers to. Line numbers do not change. The code may be any bytes. `definer` is NULL,
+ * or a function of the library that does nothing but register the name in its first argument.
  */
-void kw_unused_code_strip(struct kw_arg code, struct kw_arg function, struct kw_str *out);
+void kw_unused_code_strip(struct kw_arg code, struct kw_arg function, const char *definer, struct kw_str *out);

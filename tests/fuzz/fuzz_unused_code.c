@@ -14,7 +14,7 @@ static bool compiles(const char *text, size_t len) {
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct kw_str stripped = {0};
-    kw_unused_code_strip((struct kw_arg){(const char *)data, size}, kw_arg_of("f"), &stripped);
+    kw_unused_code_strip((struct kw_arg){(const char *)data, size}, kw_arg_of("f"), "define", &stripped);
     KW_ASSERT(!compiles((const char *)data, size) || compiles(stripped.data, stripped.len));
     kw_str_deinit(&stripped);
     return 0;

@@ -68,6 +68,19 @@ class Library(harness.ProxyTest):
 
     # ---- general
 
+    @pytest.mark.core
+    def test_a_user_needs_only_the_commands_of_the_function_that_it_calls(self):
+        self.addCleanup(self.c, "ACL", "DELUSER", "limiter")
+        self.c.ok("ACL", "SETUSER", "limiter", "on", ">secret", "~shop:*", "+@all", "-@sortedset", "-@stream")
+        limiter = self.client(user="limiter", password="secret")
+        scripts = sum(node.calls("evalsha") + node.calls("eval") for node in self.cluster.nodes)
+        self.assertEqual(self.call("kw_limit_fixed", "shop:a", 5, 60000, client=limiter)[0], 1)
+        self.assertEqual(sum(node.calls("evalsha") + node.calls("eval") for node in self.cluster.nodes), scripts)
+
+        self.c.ok("ACL", "SETUSER", "limiter", "-set")
+        self.assertIsInstance(limiter("FCALL", "kw_once_begin", 1, "shop:b", "me", 1000), ReplyError)
+        self.assertEqual(self.c("EXISTS", "shop:b"), 0)
+
     def test_cli(self):
         self.assertIn("FCALL kw_limit_window 1 key limit window_ms [cost]", self.cli("list"))
         self.assertNotIn("different version", self.cli("list"))

@@ -13,6 +13,7 @@
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/registry/script_registry.h"
+#include "lua/scripts/embedded.h"
 
 enum { MANY = 5000 };
 
@@ -126,12 +127,46 @@ static void test_embeds_only_a_script_that_the_parser_accepted(void **state) {
     }
 }
 
+static struct kw_script *built_in(struct kw_script_cache *cache, struct kw_arg name) {
+    struct kw_str list = {0};
+    kw_str_printf(&list, "*1\r\n*4\r\n$12\r\nlibrary_code\r\n");
+    kw_str_resp_text(&list, kw_lua_library);
+    kw_str_printf(&list, "$9\r\nfunctions\r\n*1\r\n*4\r\n$5\r\nflags\r\n*0\r\n$4\r\nname\r\n");
+    kw_str_resp_bulk(&list, name.data, name.len);
+    kw_script_cache_set_functions(cache, kw_functions_new("*0\r\n", 4));
+    kw_script_cache_set_functions(cache, kw_functions_new(list.data, list.len));
+    kw_str_deinit(&list);
+    return kw_script_of_function(cache, name);
+}
+
+/* A restricted user's call runs without checks if the user may run those commands. */
+static void test_the_facts_of_a_built_in_function_have_each_of_its_commands(void **state) {
+    static const char start[] = "\ndefine('";
+    size_t commands = 0;
+    for (const char *at = kw_lua_library; (at = strstr(at, start));) {
+        at += strlen(start);
+        struct kw_script *function = built_in(*state, (struct kw_arg){at, strcspn(at, "'")});
+        assert_true(function->is_built_in);
+        const struct kw_script_facts *facts = kw_script_get_facts(function);
+        assert_false(facts->flags & KW_SCRIPT_UNPARSED);
+        assert_true(facts->literal_count < KW_SCRIPT_LITERALS_MAX);
+        for (size_t i = 0; i < facts->literal_count; i++) {
+            struct kw_arg text = facts->literals[i].text;
+            if (text.data[0] > 'Z') continue; /* the library writes commands in uppercase */
+            if (!(facts->called >> i & 1)) fail_msg("%s lacks %.*s", function->name, (int)text.len, text.data);
+            commands++;
+        }
+    }
+    assert_true(commands > 0);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_finds_a_script_by_text_and_by_digest),
         cmocka_unit_test(test_finds_the_origin_of_a_variant),
         cmocka_unit_test(test_embeds_only_a_script_that_the_parser_accepted),
         cmocka_unit_test(test_drops_the_least_recently_used_scripts),
+        cmocka_unit_test(test_the_facts_of_a_built_in_function_have_each_of_its_commands),
         cmocka_unit_test(test_quantiles),
         cmocka_unit_test(test_titles),
     };

@@ -16,7 +16,8 @@
 static const char prologue[] = "local log, called = '' local function note(x) log = log .. tostring(x) return x end "
                                "local a, b, t = note, note, {} redis = {register_function = function(name, callback) "
                                "if type(name) == 'table' then name, callback = name.function_name, name.callback end "
-                               "if name == 'f' then called = callback end end} ";
+                               "if name == 'f' then called = callback end end} "
+                               "local define = redis.register_function ";
 static const char epilogue[] = "\nreturn tostring(called and called()) .. log .. debug.getinfo(1).currentline";
 
 /* Any sequence of these is valid. Each part with DEAD must go. */
@@ -45,6 +46,8 @@ static const char *const parts[] = {
     "local first = {}, note(6)",
     "note(7); (note)(8)",
     "local other = {}; (note)(9)",
+    "define('g', function() return DEAD end)",
+    "define('f', function() return b(10) end)",
     "do redis.register_function('f', a) end",
 };
 
@@ -61,7 +64,7 @@ static void run(struct kw_arg code, struct kw_str *result) {
 
 static void check(const struct kw_str *code) {
     struct kw_str stripped = {0}, expected = {0}, actual = {0};
-    kw_unused_code_strip((struct kw_arg){code->data, code->len}, kw_arg_of("f"), &stripped);
+    kw_unused_code_strip((struct kw_arg){code->data, code->len}, kw_arg_of("f"), "define", &stripped);
     run((struct kw_arg){code->data, code->len}, &expected);
     run((struct kw_arg){stripped.data, stripped.len}, &actual);
     if (strcmp(actual.data, expected.data) != 0) fail_msg("%s", code->data);
