@@ -76,8 +76,8 @@ KEYWAY = "/keyway-proxy --bind 127.0.0.1 --port {port} --workers {workers} --log
 BUILTIN = [
     DIRECT,
     FLOOR,
-    Kind("keyway", "proxy-only mode, so it has neither durable writes nor strict order, like the others",
-         "{bin}" + KEYWAY + " --cluster-nodes {nodes}"),
+    Kind("keyway", "without durable writes and strict order, like the others",
+         "{bin}" + KEYWAY + " --cluster-nodes {nodes} --durable off --consistency per-slot"),
     Kind("defaults", "Keyway with an attached cluster, durable writes and strict order",
          "{bin}" + KEYWAY + " --meta-nodes {meta} --meta-secret " + meta_harness.SECRET, backend="attached"),
     Kind("nutcracker", "no Redis Cluster support, so it uses three standalone servers",

@@ -184,6 +184,24 @@ void kw_key_mapping_put_args(const struct kw_key_mapping *mapping, size_t from, 
     for (size_t i = from; i < mapping->argc; i++) kw_key_mapping_put_arg(mapping, i, text);
 }
 
+bool kw_key_mapping_try_overwrite(struct kw_key_mapping *mapping, size_t at, struct kw_arg bytes) {
+    const struct kw_frame_source *frame = mapping->frame;
+    if (frame->parse->is_inline || frame->big_count > 0 || mapping->argv[at].len != bytes.len) return false;
+    struct kw_chunk *chunk = kw_chunk_new_try(mapping->worker->pool, frame->len);
+    if (!chunk) return false;
+    memcpy(chunk->data, frame->base, frame->len);
+    memcpy(chunk->data + frame->parse->args[at].off, bytes.data, bytes.len);
+    chunk->len = frame->len;
+    for (size_t i = 0; i < mapping->argc; i++) mapping->worker->argv[i].data = chunk->data + frame->parse->args[i].off;
+
+    struct kw_mapped_command *out = mapping->out;
+    out->cmd = mapping->cmd;
+    out->argc = mapping->argc;
+    out->chunk = chunk;
+    out->frame = (struct kw_frame_source){frame->parse, chunk->data, chunk, .len = chunk->len};
+    return true;
+}
+
 bool kw_key_mapping_replace(struct kw_key_mapping *mapping, const struct kw_command *cmd, struct kw_str *text) {
     struct kw_mapped_command *out = mapping->out;
     struct kw_worker *worker = mapping->worker;

@@ -69,6 +69,8 @@ bool kw_key_mapping_fail(struct kw_key_mapping *mapping, const char *text);
 /* Appends one argument, or all arguments starting at `from`, unchanged. */
 void kw_key_mapping_put_arg(const struct kw_key_mapping *mapping, size_t at, struct kw_str *text);
 void kw_key_mapping_put_args(const struct kw_key_mapping *mapping, size_t from, struct kw_str *text);
+/* Replaces one argument with bytes of the same length, without parsing again. Returns false if the frame is unusual. */
+bool kw_key_mapping_try_overwrite(struct kw_key_mapping *mapping, size_t at, struct kw_arg bytes);
 /* Replaces the command with the RESP in `text`, and frees `text`. */
 bool kw_key_mapping_replace(struct kw_key_mapping *mapping, const struct kw_command *cmd, struct kw_str *text);
 

@@ -158,6 +158,8 @@ bool kw_scripting_rewrite_restricted(struct kw_call *call, struct kw_mapped_comm
     kw_session_cold(call->session)->pipeline.restricted_scripts = true;
     if (call->plan.counts_subscribers && kw_script_calls_numkeys_is_valid(&mapping.argv[2], call->argc))
         describe_subscribers(&mapping, call->plan.flags, &subscribers);
+    bool keeps_form = cmd->traits & KW_TRAIT_SCRIPT_DIGEST && !call->plan.moved_keys && subscribers.len == 0;
+    if (keeps_form && kw_key_mapping_try_overwrite(&mapping, 1, first)) return true;
     kw_str_resp_array(&text, call->argc + (subscribers.len > 0));
     kw_str_resp_text(&text, name);
     kw_str_resp_bulk(&text, first.data, first.len);
