@@ -66,6 +66,11 @@
         name: keyway_operations
         tasks_from: stop_backups
 
+    - name: Stop the backup log, and move it aside
+      ansible.builtin.include_role:
+        name: keyway_operations
+        tasks_from: retire_log
+
     - name: Stop all services and move their data aside
       ansible.builtin.include_role:
         name: keyway_cluster

@@ -72,6 +72,11 @@
         name: keyway_operations
         tasks_from: stop_backups
 
+    - name: Stop the backup log
+      ansible.builtin.include_role:
+        name: keyway_operations
+        tasks_from: stop_log
+
     - name: Delete the credentials of keyway-cli
       ansible.builtin.file:
         path: /etc/keyway/cli.conf

@@ -24,6 +24,7 @@ kw_require(HIREDIS "hiredis 0.14 or later" libhiredis-dev hiredis>=0.14)
 kw_require(CRYPTO "OpenSSL 3.0 or later" libssl-dev openssl>=3.0)
 kw_require(JANSSON "Jansson 2.13 or later" libjansson-dev jansson>=2.13)
 kw_require(XXHASH "xxHash 0.8 or later" libxxhash-dev libxxhash>=0.8)
+kw_require(ZSTD "Zstandard 1.4 or later" libzstd-dev libzstd>=1.4)
 # Sanitizers provide their own allocator.
 if(NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ)
   kw_require(JEMALLOC jemalloc libjemalloc-dev jemalloc)

@@ -34,6 +34,7 @@ kw_link_statically(RAFT libraft "LGPL-3.0-only WITH LGPL-3.0-linking-exception" 
 kw_link_statically(UV libuv MIT libuv1-dev libuv.a libuv_a.a)
 kw_link_statically(LZ4 LZ4 BSD-2-Clause liblz4-dev liblz4.a)
 kw_link_statically(XXHASH xxHash BSD-2-Clause libxxhash-dev libxxhash.a)
+kw_link_statically(ZSTD Zstandard BSD-3-Clause libzstd-dev libzstd.a)
 
 target_link_libraries(PkgConfig::RAFT INTERFACE PkgConfig::LZ4 PkgConfig::UV)
 # In Debian 13, liblz4.a no longer contains xxHash, which must therefore follow it on the linker's command line.

@@ -13,6 +13,7 @@
 #include "cluster/locked_slot.h"
 #include "module/batch/node/part_index.h"
 #include "module/batch/server/part_server.h"
+#include "module/cut/cut.h"
 #include "module/families/families.h"
 #include "module/families/family_move.h"
 #include "module/families/script_keys.h"
@@ -253,6 +254,7 @@ bool kw_module_commands_register(rm_context *context) {
         {KW_MARK_COMMAND, kw_seal_primary_mark_command,
          "fast may-replicate no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {"kw.lastmark", kw_module_marks_query_command, "deny-script no-monitor"},
+        {"kw.cut", kw_module_cut_command, "admin fast deny-script no-monitor"},
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.hold", kw_step_server_hold_command, "fast"},

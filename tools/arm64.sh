@@ -19,7 +19,7 @@ sysroot=$PWD/build-arm64/root
 build() {
     packages_ensure portable
     debian_architecture=arm64 debian_unpack bookworm-backports "$sysroot" install --download-only libc6-dev libuv1-dev \
-        libhiredis-dev libjemalloc-dev libssl-dev libjansson-dev libxxhash-dev liblua5.1-0-dev liblz4-dev libcmocka-dev \
+        libhiredis-dev libjemalloc-dev libssl-dev libjansson-dev libxxhash-dev libzstd-dev liblua5.1-0-dev liblz4-dev libcmocka-dev \
         libgcc-12-dev libraft-dev/bookworm-backports redis-server
     build_all build-arm64 --toolchain "$PWD/cmake/arm64.cmake" -DCMAKE_SYSROOT="$sysroot" -DKEYWAY_PORTABLE=ON "$@"
 }

@@ -10,7 +10,7 @@ declare -gA packages_toolchain=([gcc]='GCC 16' [cmake]='CMake 4.4' [node]='Node.
 
 # GCC needs make to run link-time optimization in parallel.
 packages_run=(gcc cmake binutils libc6-dev make ninja-build ccache pkg-config libuv1-dev libhiredis-dev libjemalloc-dev
-    libssl-dev libjansson-dev libxxhash-dev libraft-dev redis-server redis-tools)
+    libssl-dev libjansson-dev libxxhash-dev libzstd-dev libraft-dev redis-server redis-tools)
 packages_test=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev python3-pytest python3-pytest-xdist
     python3-pytest-timeout python3-redis python3-prometheus-client openssl)
 packages_format=(clang-format)
@@ -24,7 +24,7 @@ packages_charts=(python3-pygal)
 packages_docs=(mkdocs mkdocs-material)
 packages_release=("${packages_portable[@]}" ansible-core git podman python3 runc)
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" git iproute2 lua-check mmdebstrap mypy shellcheck
-    chromium valkey-server valkey-tools
+    chromium rclone valkey-server valkey-tools
     # Client libraries and frameworks, and the load balancer in front of their proxies
     haproxy node php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
     php-symfony-redis-messenger python3-celery python3-django python3-django-redis python3-flask python3-flask-session
@@ -113,6 +113,7 @@ packages_probe() {
         libhiredis-dev) packages_need_library 'hiredis 0.14 or later' 'hiredis >= 0.14' ;;
         libjansson-dev) packages_need_library 'Jansson 2.13 or later' 'jansson >= 2.13' ;;
         libxxhash-dev) packages_need_library 'xxHash 0.8 or later' 'libxxhash >= 0.8' ;;
+        libzstd-dev) packages_need_library 'Zstandard 1.4 or later' 'libzstd >= 1.4' ;;
         libjemalloc-dev) packages_need_library jemalloc jemalloc ;;
         libssl-dev) packages_need_library 'OpenSSL 3.0 or later' 'libssl >= 3.0' ;;
         liblua5.1-0-dev) packages_need_library 'Lua 5.1' lua5.1 lua-5.1 lua51 ;;

@@ -402,8 +402,9 @@ void kw_archive_add_shard(struct kw_archive *archive, const char *address, const
     kw_cli_json_add(archive->manifest, "{ss}", "created", now);
     kw_slot_set_print(&text, slots);
     json_array_append_new(json_object_get(archive->manifest, "shards"),
-                          json_pack("{so so so}", "address", kw_json_text(address), "slots", kw_json_text(text.data),
-                                    "memory_bytes", kw_json_uint(memory_bytes)));
+                          json_pack("{so so so}", "address", kw_json_text(address), "slots",
+                                    kw_json_text(text.len > 0 ? text.data : ""), "memory_bytes",
+                                    kw_json_uint(memory_bytes)));
     kw_str_deinit(&text);
 }
 

@@ -8,13 +8,21 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/duration.h"
 #include "cli/backup/archive.h"
 #include "cli/backup/download.h"
+#include "cli/backup/follow/follower.h"
+#include "cli/backup/inventory.h"
+#include "cli/backup/log/moment.h"
+#include "cli/backup/log_search.h"
 #include "cli/backup/pause.h"
 #include "cli/backup/record.h"
+#include "cli/backup/remote.h"
+#include "cli/backup/scratch.h"
 #include "cli/backup/shards.h"
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
+#include "cluster/backup_log.h"
 #include "cluster/keyspace/families.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
@@ -103,7 +111,7 @@ static bool looks_like_address(const char *word) {
            (is_numeric && strchr(word, '.') != NULL && strchr(word, ':') != NULL);
 }
 
-/* An address, or a mistyped or imagined action as in `backup list`, must not take a backup. */
+/* An address, or a mistyped or imagined action as in `backup show`, must not take a backup. */
 static bool check_directory(struct kw_cli_context *cli) {
     const char *word = cli->args[0];
     if (looks_like_address(word))
@@ -111,8 +119,8 @@ static bool check_directory(struct kw_cli_context *cli) {
     if (word[0] == '\0' || word[strspn(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-")] != '\0')
         return true;
     return kw_report_error(
-        "Unknown action `backup %s`. The actions are 'verify' and 'record'. To back up into a directory with that "
-        "name, pass ./%s.",
+        "Unknown action `backup %s`. The actions are 'follow', 'unfollow', 'list', 'search', 'verify' and 'record'. To "
+        "back up into a directory with that name, pass ./%s.",
         word, word);
 }
 
@@ -138,11 +146,33 @@ static int run_backup(struct kw_cli_context *cli) {
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
-static int run_verify(struct kw_cli_context *cli) {
-    struct kw_archive archive = KW_ARCHIVE_INIT(cli->args[0]);
+static bool verify_backup(const struct kw_cli_context *cli, const char *directory) {
+    struct kw_archive archive = KW_ARCHIVE_INIT(directory);
     bool good = kw_archive_open(&archive) && kw_archive_verify(&archive);
+    archive.path = cli->args[0];
     if (good) print_result(cli, &archive, "intact");
     kw_archive_close(&archive);
+    return good;
+}
+
+static int run_verify(struct kw_cli_context *cli) {
+    const char *directory = kw_backup_remote_fetch(cli->args[0], KW_REMOTE_EITHER);
+    bool good = directory != NULL;
+    if (good) {
+        struct kw_timeline timeline;
+        good = kw_timeline_open(&timeline, directory, cli->args[0]) &&
+               (timeline.segments.count > 0 ? kw_inventory_verify_log(&timeline, cli->json)
+                                            : verify_backup(cli, directory));
+        kw_timeline_close(&timeline);
+    }
+    kw_scratch_remove();
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+static int run_list(struct kw_cli_context *cli) {
+    const char *directory = kw_backup_remote_fetch(cli->args[0], KW_REMOTE_CONTENTS);
+    bool good = directory != NULL && kw_inventory_list(directory, cli->args[0], cli->json);
+    kw_scratch_remove();
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
@@ -167,6 +197,100 @@ static int run_record(struct kw_cli_context *cli) {
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
+/* ---- The log */
+
+enum { DAY_MS = 24 * 3600 * 1000 };
+
+static struct kw_follower_options following = {
+    .keep_ms = 7 * DAY_MS, .base_every_ms = DAY_MS, .describe_settings = describe_settings};
+static struct kw_log_search_options searching = {.until_ms = INT64_MAX};
+
+static bool parse_period(const char *option, const char *text, int64_t *ms) {
+    long long seconds;
+    if (kw_duration_parse(text, strlen(text), KW_SECOND, &seconds) != 0 || seconds < 1)
+        return kw_report_error("Invalid value '%s' for %s. Pass a duration with a unit, such as 12h or 7d.", text,
+                               option);
+    *ms = seconds * 1000;
+    return true;
+}
+
+static bool parse_keep(const char *text) {
+    return parse_period("--keep", text, &following.keep_ms);
+}
+
+static bool parse_base_every(const char *text) {
+    return parse_period("--base-every", text, &following.base_every_ms);
+}
+
+static bool parse_since(const char *text) {
+    return kw_moment_parse_option("--since", text, &searching.since_ms);
+}
+
+static bool parse_until(const char *text) {
+    return kw_moment_parse_option("--until", text, &searching.until_ms);
+}
+
+static bool check_follow(struct kw_cli_context *cli) {
+    if (looks_like_address(cli->args[0]) || kw_backup_remote_is_one(cli->args[0]))
+        return kw_report_error("`backup follow` takes a local directory. Pass the cluster's address with --meta, and "
+                               "an rclone remote with --remote.");
+    if (following.remote != NULL && strchr(following.remote, ':') == NULL && following.remote[0] != '/')
+        return kw_report_error("--remote takes an rclone remote, such as s3:bucket/log, or an absolute path.");
+    return following.remote == NULL || following.upload_command == NULL ||
+           kw_report_error("Pass either --remote or --upload.");
+}
+
+static int run_follow(struct kw_cli_context *cli) {
+    return kw_follower_run(cli, &following);
+}
+
+static int run_unfollow(struct kw_cli_context *cli) {
+    if (!kw_cli_change("stop monitoring the backup log")) return KW_EXIT_OK;
+    if (!kw_cli_command_meta_succeeded(
+            cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_BACKUP_LOG_KEY, NULL)))
+        return KW_EXIT_FAILED;
+    kw_report_progress("The cluster no longer expects a backup log, until `keyway-cli backup follow` runs again.");
+    return KW_EXIT_OK;
+}
+
+static int run_search(struct kw_cli_context *cli) {
+    const char *directory = kw_backup_remote_fetch(cli->args[0], KW_REMOTE_SEGMENTS);
+    bool good = directory != NULL;
+    if (good) {
+        struct kw_timeline timeline;
+        searching.json = cli->json;
+        good = kw_timeline_open(&timeline, directory, cli->args[0]);
+        timeline.assumes_bases = directory != cli->args[0];
+        if (good && timeline.segments.count == 0)
+            good = kw_report_error("'%s' has no log of `keyway-cli backup follow`.", cli->args[0]);
+        good = good && kw_log_search_run(&timeline, &searching);
+        kw_timeline_close(&timeline);
+    }
+    kw_scratch_remove();
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+/* ---- The command line */
+
+static const struct kw_cli_option follow_options[] = {
+    {"remote", "REMOTE", "Upload the log to this rclone remote, and apply --keep there too (default: no upload)",
+     .string = &following.remote},
+    {"upload", "COMMAND",
+     "Upload with this shell command instead. It runs every ten seconds, and must copy $KEYWAY_LOG.",
+     .string = &following.upload_command},
+    {"keep", "DURATION", "Keep the restore points of this period (default: 7d)", .parse = parse_keep},
+    {"base-every", "DURATION", "Save a new snapshot of each shard this often, which shortens a restore (default: 1d)",
+     .parse = parse_base_every},
+    KW_CLI_LOGIN_OPTION,
+    {0}};
+static const struct kw_cli_option search_options[] = {
+    {"match", "PATTERN", "Show only the keys that match this glob pattern, and flushes", .string = &searching.pattern},
+    {"command", "NAME", "Show only this command, as the primaries have replicated it", .string = &searching.command},
+    {"since", "TIME", "Skip the writes before this time, such as 2027-01-31T14:05:00Z", .parse = parse_since},
+    {"until", "TIME", "Skip the writes after this time", .parse = parse_until},
+    KW_CLI_JSON_OPTION(0),
+    {0}};
+static const struct kw_cli_option no_options[] = {{0}};
 static const struct kw_cli_option options[] = {
     KW_BACKUP_TIMEOUT_OPTION(timeout_s),
     {"no-record", NULL, "Leave the backup age metric unchanged", .flag = &no_record},
@@ -179,6 +303,13 @@ static const struct kw_cli_option record_options[] = {
     {0}};
 
 static const struct kw_cli_command actions[] = {
+    {"follow", run_follow, .options = follow_options, .check = check_follow,
+     .needs = KW_CLI_LOGIN | KW_CLI_CLUSTER | KW_CLI_DIRECT, .min_args = 1, .max_args = 1, .synopsis = "DIRECTORY",
+     .interrupted = "Run the same command again to continue the log."},
+    {"unfollow", run_unfollow, .options = no_options, .needs = KW_CLI_META | KW_CLI_DIRECT,
+     .interrupted = KW_CLI_RUN_AGAIN},
+    {"list", run_list, .options = verify_options, .min_args = 1, .max_args = 1, .synopsis = "DIRECTORY"},
+    {"search", run_search, .options = search_options, .min_args = 1, .max_args = 1, .synopsis = "DIRECTORY"},
     {"verify", run_verify, .options = verify_options, .min_args = 1, .max_args = 1, .synopsis = "DIRECTORY"},
     {"record", run_record, .options = record_options, .needs = KW_CLI_META | KW_CLI_DIRECT, .min_args = 1,
      .max_args = 1, .synopsis = "DIRECTORY", .interrupted = KW_CLI_RUN_AGAIN},

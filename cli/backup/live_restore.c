@@ -446,8 +446,9 @@ static bool restore_segments(struct restore *restore) {
 /* ---- The command */
 
 static void print_json(const struct restore *restore) {
-    json_t *result = json_pack("{so sb so}", "backup", kw_archive_summary(&restore->archive), "dry_run",
-                               kw_cli_change_is_dry_run(), "matched", kw_json_uint(restore->matched));
+    json_t *result = json_pack("{so ss* sb so}", "backup", kw_archive_summary(&restore->archive), "restored_to",
+                               restore->options->restored_to, "dry_run", kw_cli_change_is_dry_run(), "matched",
+                               kw_json_uint(restore->matched));
     for (enum outcome outcome = CREATED; outcome < OUTCOMES; outcome++)
         json_object_set_new(result, outcomes[outcome].name, kw_json_uint(restore->totals[outcome]));
     kw_cli_json_print(result);
@@ -493,7 +494,7 @@ static bool run(struct restore *restore) {
 
 int kw_live_restore_run(struct kw_cli_context *cli, const struct kw_live_restore_options *options) {
     struct restore restore = {.options = options,
-                              .archive = KW_ARCHIVE_INIT(cli->args[0]),
+                              .archive = KW_ARCHIVE_INIT(options->directory),
                               .shards = {.cli = cli, .timeout_s = options->timeout_s, .is_live = true}};
     kw_random_hex(restore.id, sizeof(restore.id));
     bool good = run(&restore);

@@ -1,5 +1,6 @@
 /*
  * `keyway-cli restore`: loads a backup into a running cluster of any size. With --match, live_restore.c runs instead.
+ * With --until, point_backup.c first builds the backup from a log.
  *
  *   1. Verify the files and check the cluster.
  *   2. Record that a restore is in progress, and wait until every proxy replies LOADING (restore_notice.h).
@@ -24,7 +25,9 @@
 #include "base/resp/command.h"
 #include "cli/backup/archive.h"
 #include "cli/backup/live_restore.h"
+#include "cli/backup/point_backup.h"
 #include "cli/backup/record.h"
+#include "cli/backup/remote.h"
 #include "cli/backup/restore_key.h"
 #include "cli/backup/restore_notice.h"
 #include "cli/backup/restore_sender.h"
@@ -178,7 +181,8 @@ static bool check_capacity(struct kw_backup_shards *shards, const struct kw_arch
 enum { MERGE_TIMEOUT_MS = 120000 };
 
 static struct kw_live_restore_options request = {.timeout_s = KW_BACKUP_TIMEOUT_S};
-static bool abandons;
+static bool abandons, reads_log;
+static struct kw_point_backup point;
 
 struct destination {
     struct kw_restore_sender sender;
@@ -520,9 +524,10 @@ static bool replace_everything(struct restore *restore) {
 static void print_result(const struct restore *restore) {
     size_t shards = restore->shards.count;
     if (restore->shards.cli->json) {
-        kw_cli_json_print(json_pack("{so sb sI so so}", "backup", kw_archive_summary(&restore->archive), "dry_run",
-                                    restore->shards.cli->dry_run, "shards", (json_int_t)shards, "keys",
-                                    kw_json_uint(restore->keys), "expired_keys", kw_json_uint(restore->expired_keys)));
+        kw_cli_json_print(json_pack("{so ss* sb sI so so}", "backup", kw_archive_summary(&restore->archive),
+                                    "restored_to", request.restored_to, "dry_run", restore->shards.cli->dry_run,
+                                    "shards", (json_int_t)shards, "keys", kw_json_uint(restore->keys), "expired_keys",
+                                    kw_json_uint(restore->expired_keys)));
     } else if (!restore->shards.cli->dry_run) {
         (void)printf("Restored the metadata and %llu key%s into %zu shard%s.", restore->keys,
                      KW_CLI_PLURAL(restore->keys), shards, KW_CLI_PLURAL(shards));
@@ -559,7 +564,8 @@ static bool abandon(struct kw_cli_context *cli) {
 /* Ignoring --db or --prefix would let --replace delete the entire cluster. */
 static bool check_options(struct kw_cli_context *cli) {
     bool selects_keys = request.has_database || request.prefix != NULL;
-    if (abandons && (cli->arg_count > 0 || request.pattern != NULL || request.replace))
+    if (point.server != NULL && !reads_log) return kw_report_error("--server requires --until.");
+    if (abandons && (cli->arg_count > 0 || request.pattern != NULL || request.replace || reads_log))
         return kw_report_error("--abandon restores nothing, so it takes no DIRECTORY, --match or --replace.");
     if (!abandons && cli->arg_count == 0)
         return kw_report_error("Wrong number of arguments. Usage: `keyway-cli restore DIRECTORY`.");
@@ -567,10 +573,9 @@ static bool check_options(struct kw_cli_context *cli) {
     return kw_report_error("--db and --prefix require --match. To select every key, pass --match '*'.");
 }
 
-static int run(struct kw_cli_context *cli) {
-    if (abandons) return abandon(cli) ? KW_EXIT_OK : KW_EXIT_FAILED;
+static int restore_backup(struct kw_cli_context *cli) {
     if (request.pattern != NULL) return kw_live_restore_run(cli, &request);
-    struct restore restore = {.archive = KW_ARCHIVE_INIT(cli->args[0]),
+    struct restore restore = {.archive = KW_ARCHIVE_INIT(request.directory),
                               .shards = {.cli = cli, .timeout_s = request.timeout_s}};
     bool good = check(&restore);
     if (good) {
@@ -586,7 +591,58 @@ static int run(struct kw_cli_context *cli) {
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
+/* A replay can take long, so a cluster that is not empty is refused before it. */
+static bool check_target(struct kw_cli_context *cli) {
+    struct restore restore = {.archive = KW_ARCHIVE_INIT(""), .shards = {.cli = cli, .timeout_s = request.timeout_s}};
+    restore.archive.manifest = json_pack("{ss}", "id", point.id);
+    bool good = request.pattern != NULL || kw_backup_shards_retry(&restore.shards, open_target, &restore);
+    kw_backup_shards_close(&restore.shards);
+    kw_archive_close(&restore.archive);
+    return good;
+}
+
+static void note_segment(void *has_segment, const char *file) {
+    *(bool *)has_segment |= strstr(file, ".seg") != NULL || strstr(file, ".open") != NULL;
+}
+
+static bool is_log(const char *directory) {
+    bool has_segment = false;
+    int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd < 0) return false;
+    if (faccessat(fd, "manifest.json", F_OK, 0) != 0) (void)kw_segment_visit_files(fd, note_segment, &has_segment);
+    (void)close(fd);
+    return has_segment;
+}
+
+static bool find_backup(struct kw_cli_context *cli) {
+    const char *source = cli->args[0];
+    if (!reads_log && is_log(source))
+        return kw_report_error("'%s' is a log. " UNCHANGED " Pass --until with a time or 'latest'.", source);
+    if (!reads_log) return (request.directory = kw_backup_remote_fetch(source, KW_REMOTE_BACKUP)) != NULL;
+    point.timeout_s = request.timeout_s;
+    request.directory = point.directory.text;
+    request.restored_to = point.time.text;
+    return kw_point_backup_find(&point, source) && check_target(cli) && kw_point_backup_build(&point, cli);
+}
+
+static int run(struct kw_cli_context *cli) {
+    if (abandons) return abandon(cli) ? KW_EXIT_OK : KW_EXIT_FAILED;
+    int code = find_backup(cli) ? restore_backup(cli) : KW_EXIT_FAILED;
+    kw_point_backup_close(&point);
+    kw_scratch_remove();
+    return code;
+}
+
+static bool parse_until(const char *text) {
+    point.until_ms = -1;
+    return strcmp(text, "latest") == 0 || kw_moment_parse_option("--until", text, &point.until_ms);
+}
+
 static const struct kw_cli_option options[] = {
+    {"until", "TIME", "Restore a log of `backup follow` to this time, such as 2027-01-31T14:05:09Z, or to 'latest'",
+     .flag = &reads_log, .parse = parse_until},
+    {"server", "PROGRAM", "Replay the log with this Redis or Valkey server (default: redis-server or valkey-server)",
+     .string = &point.server},
     {"match", "PATTERN", "Restore only the keys that match this glob pattern, and leave everything else unchanged",
      .string = &request.pattern},
     {"db", "N", "Match only the keys of this database (default: all databases)", .flag = &request.has_database,
@@ -598,7 +654,9 @@ static const struct kw_cli_option options[] = {
      .flag = &request.replace},
     {"abandon", NULL, "Give up an interrupted restore, and let the proxies serve the incomplete data",
      .flag = &abandons},
-    {"force", NULL, "Continue even if the data seems too large for 'maxmemory'", .flag = &kw_cli.force},
+    {"force", NULL,
+     "Continue even if the data seems too large for 'maxmemory', or a transaction was parked at that time",
+     .flag = &kw_cli.force},
     KW_BACKUP_TIMEOUT_OPTION(request.timeout_s),
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,

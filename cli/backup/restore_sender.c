@@ -102,7 +102,9 @@ bool kw_restore_sender_finish(struct kw_restore_sender *sender, unsigned replica
     if (sender->failed) return false;
     redisContext *link = sender->node->link;
     redisReply *info = kw_cli_link_command(link, "INFO replication");
-    long long replicas = kw_redis_reply_info_number(kw_redis_reply_string(info), "connected_slaves");
+    struct kw_node_info node;
+    (void)kw_node_info_parse(&node, kw_redis_reply_string(info), strlen(kw_redis_reply_string(info)));
+    long long replicas = node.replicas; /* without followers, which confirm nothing */
     redisReply *confirmed = kw_cli_link_command(link, "WAIT %lld %u", replicas, replica_ms);
     bool complete = kw_redis_reply_int(confirmed, -1) >= replicas;
     if (confirmed == NULL) fail_connection(sender, link->errstr);

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/version.h"
 #include "cli/command/command.h"
 #include "cli/connect/cluster.h"
@@ -15,6 +16,7 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
+#include "cluster/backup_log.h"
 #include "cluster/nodes/node_usage.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
@@ -126,6 +128,17 @@ static void check_backup_location(struct kw_cli_doctor *doctor) {
                                KW_CLI_TEXT("The scheduled backups are stored only on host %s.", host), NULL, NULL);
 }
 
+static void check_backup_log(struct kw_cli_doctor *doctor) {
+    struct kw_str text = {0};
+    const redisReply *reply =
+        kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "families", KW_BACKUP_LOG_KEY, NULL);
+    if (reply == NULL)
+        kw_cli_format_line(&doctor->skipped, "The backup log, because the metadata service did not respond.");
+    if (kw_backup_log_warn(kw_arg_of(kw_redis_reply_string(reply)), (int64_t)(kw_clock_wall_us() / 1000), &text))
+        kw_cli_doctor_findings_add(doctor, KW_FAULT_BACKUP_LOG, text.data, NULL, NULL);
+    kw_str_deinit(&text);
+}
+
 static void add_culprit(struct kw_cli_doctor *doctor, const char *warning) {
     if (warning[0] != '\0') kw_cli_doctor_findings_add(doctor, KW_FAULT_SLOW_COMMAND, warning, NULL, NULL);
 }
@@ -187,6 +200,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     check_durability(doctor);
     check_restore(doctor);
     check_backup_location(doctor);
+    check_backup_log(doctor);
     kw_cli_status_deinit(&status);
 }
 

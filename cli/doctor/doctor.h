@@ -54,6 +54,7 @@ enum kw_cli_fault {
     KW_FAULT_CLIENTS,
     KW_FAULT_CLOCK,
     KW_FAULT_CERTIFICATE_EXPIRING,
+    KW_FAULT_BACKUP_LOG,
     KW_FAULT_SAME_HOST, /* this one and the rest are recommendations */
     KW_FAULT_DURABILITY,
     KW_FAULT_UNMANAGED,

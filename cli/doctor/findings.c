@@ -144,6 +144,7 @@ static const struct fault_texts {
                         "have clocks that differ from the other nodes",
                         "Keys may expire too early or too late after a failover or slot migration. Check NTP on the "
                         "host with `chronyc tracking`."},
+    [KW_FAULT_BACKUP_LOG] = {"backup-log", "", "", "Your backups and the earlier restore points are not affected."},
     [KW_FAULT_SAME_HOST] = {"same-machine", "is on the same host as all of its replicas",
                             "are on the same hosts as all of their replicas",
                             "If that host fails, the shard is unavailable. Add a replica on another host."},

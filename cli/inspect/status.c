@@ -375,6 +375,14 @@ static void data_print(const redisReply *nodes, struct kw_str *out) {
                   KW_CLI_PLURAL(keys), is_partial ? "reachable " : "");
 }
 
+static void backup_log_print(const redisReply *map, struct kw_str *out) {
+    long long point_s = kw_redis_reply_map_int(map, "backup_log_age_s", -1);
+    long long upload_s = kw_redis_reply_map_int(map, "backup_log_upload_age_s", -1);
+    if (point_s < 0) return;
+    kw_str_printf(out, "log       %llds behind, %s\n", point_s,
+                  upload_s < 0 ? "not uploaded" : KW_CLI_TEXT("and its upload %llds", upload_s));
+}
+
 static void backup_print(long long age_s, struct kw_str *out) {
     if (age_s < 0) return;
     long long minutes = age_s / 60, hours = minutes / 60;
@@ -397,6 +405,7 @@ static void summary_print(const struct kw_cli_status *status, struct kw_str *out
                   KW_SLOT_COUNT, unavailable > 0 ? "unavailable" : "assigned");
     data_print(status->nodes, out);
     backup_print(kw_redis_reply_map_int(map, "backup_age_s", -1), out);
+    backup_log_print(map, out);
     kw_cli_certificates_print(&checked_certificates, out);
     long long leader = kw_redis_reply_map_int(map, "leader", 0);
     size_t members = kw_redis_reply_len(kw_redis_reply_map_get(map, "members"));

@@ -22,6 +22,7 @@
 #include "cli/manage/create.h"
 #include "cli/manage/node_config.h"
 #include "cluster/node_list.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
 
 enum { POLL_MS = 50, VIEW_TIMEOUT_MS = 1000, FORM_TIMEOUT_MS = 10000 };
@@ -139,7 +140,9 @@ static void view_parse(struct kw_cli_local_view *view, const char *cluster, cons
     view->primary = kw_redis_reply_info_is(replication, "role", "master");
     view->link_up = view->primary || kw_redis_reply_info_is(replication, "master_link_status", "up");
     view->primary_port = (uint16_t)kw_redis_reply_info_number(replication, "master_port");
-    view->replica_count = (unsigned)kw_redis_reply_info_number(replication, "connected_slaves");
+    struct kw_node_info info;
+    (void)kw_node_info_parse(&info, replication, strlen(replication));
+    view->replica_count = (unsigned)info.replicas;
     view->offset = kw_redis_reply_info_number(replication, view->primary ? "master_repl_offset" : "slave_repl_offset");
 }
 

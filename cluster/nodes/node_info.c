@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cluster/backup_log.h"
 #include "cluster/nodes/server_module.h"
 
 enum { LAST_COMMON_FORMAT = 702 }; /* Redis 7.2 wrote the last format that both Redis and Valkey read */
@@ -114,6 +115,8 @@ static void parse_keyspace(struct kw_node_info *out, struct kw_arg list) {
     }
 }
 
+#define LOG_FOLLOWER ":ip=" KW_BACKUP_LOG_ADDRESS ","
+
 bool kw_node_info_is_follower(const char *line, size_t len) {
     return kw_starts_with(line, len, "slave") && (memmem(line, len, ",port=0,", strlen(",port=0,")) != NULL ||
                                                   memmem(line, len, ",port=-1,", strlen(",port=-1,")) != NULL);
@@ -196,7 +199,10 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         out->aof_rewriting |= kw_arg_equals(line, "aof_rewrite_scheduled:1");
         out->disk.save_failed |= reports_failed_save(line);
         out->used_sync |= kw_arg_equals(line, "repl_backlog_first_byte_offset:0"); /* a real stream starts at 1 */
-        out->followers += kw_node_info_is_follower(line.data, line.len);
+        if (kw_node_info_is_follower(line.data, line.len)) {
+            out->followers++;
+            out->log_followers += memmem(line.data, line.len, LOG_FOLLOWER, strlen(LOG_FOLLOWER)) != NULL;
+        }
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
         if (kw_arg_equals(name, "db0")) parse_keyspace(out, value);

@@ -83,6 +83,7 @@ struct kw_node_info {
     long long priority;              /* replica-priority; 0 means never promote */
     long long replicas;              /* connected replicas, even if still syncing, but not followers */
     long long followers;             /* see kw_node_info_is_follower() */
+    long long log_followers;         /* those of them that write a backup log, and survive a failover */
     long long syncing, loading;      /* 1 during a full sync, or while loading data */
     long long aof_rewriting;         /* 1 while a rewrite of the append-only file runs or awaits a retry */
     long long aof_stale;             /* 1 if the append-only file, or the one that a restarted primary loaded, is old */

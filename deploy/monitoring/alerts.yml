@@ -425,3 +425,29 @@ groups:
           summary: "The last backup was taken {{ $value | humanizeDuration }} ago"
           description: >-
             A restore would lose every write since then. Check the job that runs `keyway-cli backup`, and its disk.
+
+      - alert: KeywayBackupLogBehind
+        expr: min by (job) (keyway_meta_backup_log_age_seconds) > 40
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup log has had no restore point for {{ $value | humanizeDuration }}"
+          description: >-
+            The writes since then cannot be restored. `keyway-cli status` shows the cause.
+
+      - alert: KeywayBackupLogNotUploaded
+        expr: >-
+          min by (job) (keyway_meta_backup_log_upload_age_seconds) > 40
+          and min by (job) (keyway_meta_backup_log_upload_age_seconds - keyway_meta_backup_log_age_seconds) > 25
+        labels: {severity: warning}
+        annotations:
+          summary: "The upload of the backup log is {{ $value | humanizeDuration }} behind"
+          description: >-
+            If this site is lost, so are the writes since then. Check the output of `keyway-cli backup follow`.
+
+      - alert: KeywayBackupLogGap
+        expr: min by (job) (keyway_meta_backup_log_gap_age_seconds) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup log had a gap {{ $value | humanizeDuration }} ago"
+          description: >-
+            The times just before that cannot be restored. The output of `keyway-cli backup follow` has the cause.

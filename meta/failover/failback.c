@@ -38,7 +38,7 @@ static bool is_node_idle(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
     const struct kw_probe *probe = kw_failover_node_up_probe(failover, (int)index);
     if (!probe || node->failed) return false;
-    if (probe->info.followers) return false; /* a backup or an export */
+    if (probe->info.followers > probe->info.log_followers) return false; /* a backup or an export */
     if (probe->info.aof_stale) return false;
     if (kw_failover_access_is_unavailable(failover, node->id)) return false;
     return node->primary || node->sync == KW_SYNC_IN;

@@ -221,7 +221,6 @@ static void send_batch(struct kw_migration *mig, kw_migration_reply_fn *fn) {
     kw_node_command_number(&call, target->port);
     append_login(&call, mig->options.auth);
     kw_node_command_number(&call, migrate_timeout_ms(mig));
-    kw_node_command_number(&call, sending->keeps_values);
     kw_node_command_number(&call, sending->target_holds);
     kw_node_command_number(&call, sending->ticket);
     kw_node_command_append(&call, &sending->sends[sending->sends_done]);

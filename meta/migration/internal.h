@@ -58,7 +58,6 @@ struct kw_migration_sending {
     unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
     unsigned max_slots;     /* per SEND; 0 before the first */
     bool stops_compression; /* on the source, around each batch */
-    bool keeps_values;      /* the target has a replica, so the backup key keeps the values until FORGET */
     bool target_holds;      /* proxies hold back the target's notifications until they learn the keys of this batch */
     bool shares_target;     /* no proxy did at the last batch, so other sources may send at the same time */
     bool awaits_target;     /* it needs the target to itself, and waits for the other sources' batches */

@@ -157,7 +157,6 @@ static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
 
     long long confirmed = reply->integer;
     long long in_sync = count_replicas(mig, peer, IN_SYNC);
-    if (peer == &mig->to) mig->sending.keeps_values = peer->replicas > 0 || in_sync > 0;
 
     long long copies = MAX(confirmed - peer->strangers, in_sync); /* the members are verified below */
     if (copies >= wanted_replicas(mig, peer)) {

@@ -103,6 +103,19 @@ static void write_backup_age(const struct kw_api *api, struct kw_exposition *e) 
     if (age_s >= 0) kw_exposition_value(e, (uint64_t)age_s);
 }
 
+static void write_backup_log(const struct kw_api *api, struct kw_exposition *e) {
+    struct kw_backup_log_ages ages = kw_status_backup_log_ages(api);
+    kw_exposition_family(e, "keyway_meta_backup_log_age_seconds", KW_GAUGE,
+                         "Time since the last restore point of the backup log. Absent without a log.");
+    if (ages.point_s >= 0) kw_exposition_value(e, (uint64_t)ages.point_s);
+    kw_exposition_family(e, "keyway_meta_backup_log_upload_age_seconds", KW_GAUGE,
+                         "Time since the last uploaded restore point. Absent without an upload.");
+    if (ages.upload_s >= 0) kw_exposition_value(e, (uint64_t)ages.upload_s);
+    kw_exposition_family(e, "keyway_meta_backup_log_gap_age_seconds", KW_GAUGE,
+                         "Time since the backup log last had to skip writes. Absent if it never has.");
+    if (ages.gap_s >= 0) kw_exposition_value(e, (uint64_t)ages.gap_s);
+}
+
 void kw_status_metrics_write(void *ctx, struct kw_exposition *e) {
     const struct kw_api *api = ctx;
     const struct kw_meta_state *state = kw_api_state(api);
@@ -155,6 +168,7 @@ void kw_status_metrics_write(void *ctx, struct kw_exposition *e) {
     kw_hosts_write_metrics(hosts, e);
     kw_hosts_free(hosts);
     write_backup_age(api, e);
+    write_backup_log(api, e);
     kw_lock_quota_metrics(api, e);
     kw_exposition_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
                          "Time from submitting the first record of a log entry until a majority has it on disk.");

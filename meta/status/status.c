@@ -63,6 +63,11 @@ long long kw_status_backup_age_s(const struct kw_api *api) {
     return now_s > taken_s ? (long long)(now_s - taken_s) : 0;
 }
 
+struct kw_backup_log_ages kw_status_backup_log_ages(const struct kw_api *api) {
+    struct kw_arg record = kw_meta_state_value(kw_api_state(api), KW_META_FAMILIES, KW_BACKUP_LOG_KEY);
+    return kw_backup_log_ages(record, (int64_t)(kw_clock_wall_us() / 1000));
+}
+
 /* Appends a message if a proxy's 'durable' setting makes it reject the writes to some shards. */
 static void add_durability_problems(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_map *map = kw_api_slot_map(api);
@@ -129,7 +134,7 @@ static void status_cluster(struct kw_api_call *call) {
 static void write_status(struct kw_api_call *call, bool explains_failovers) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 28 + KW_TLS_EXPIRY_FIELDS);
+    kw_str_resp_map(call->out, call->resp, 30 + KW_TLS_EXPIRY_FIELDS);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_str_resp_named_text(call->out, "role",
                            kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -146,6 +151,8 @@ static void write_status(struct kw_api_call *call, bool explains_failovers) {
     kw_str_resp_named_int(call->out, "unavailable_slots", kw_status_unavailable_slots(call->api));
     kw_str_resp_named_int(call->out, "failover_pause_ms", kw_failover_policy_pause_left_ms(kw_api_state(call->api)));
     kw_str_resp_named_int(call->out, "backup_age_s", kw_status_backup_age_s(call->api));
+    kw_str_resp_named_int(call->out, "backup_log_age_s", kw_status_backup_log_ages(call->api).point_s);
+    kw_str_resp_named_int(call->out, "backup_log_upload_age_s", kw_status_backup_log_ages(call->api).upload_s);
     kw_str_resp_text(call->out, "problems");
     struct kw_api_list problems = {0};
     problems.count = kw_failover_access_problems(call->api->failover, &problems.items);

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "base/metrics/exposition.h"
+#include "cluster/backup_log.h"
 #include "meta/api/api.h"
 #include "meta/api/list.h"
 #include "meta/maintenance/maintenance.h"
@@ -16,6 +17,7 @@ unsigned kw_status_op_count(const struct kw_api *api);
 unsigned kw_status_unavailable_slots(const struct kw_api *api);
 /* Returns the time since the last recorded backup was taken, or -1 if there is none. */
 long long kw_status_backup_age_s(const struct kw_api *api);
+struct kw_backup_log_ages kw_status_backup_log_ages(const struct kw_api *api);
 void kw_status_write_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp);
 
 /* ---- shards.c */

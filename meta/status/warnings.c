@@ -8,6 +8,8 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
+#include "cluster/backup_log.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/restore.h"
 #include "meta/api/address.h"
@@ -277,6 +279,14 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
     }
 }
 
+static void warn_backup_log(struct kw_api_list *list, const struct kw_api *api) {
+    struct kw_str text = {0};
+    struct kw_arg record = kw_meta_state_value(kw_api_state(api), KW_META_FAMILIES, KW_BACKUP_LOG_KEY);
+    if (kw_backup_log_warn(record, (int64_t)(kw_clock_wall_us() / 1000), &text))
+        kw_api_list_add(list, text.data, text.len);
+    kw_str_deinit(&text);
+}
+
 static void warn_mixed_products(struct kw_api_list *list, const struct kw_api *api) {
     struct kw_str nodes = {0};
     if (kw_failover_node_products_differ(api->failover, &nodes)) {
@@ -325,6 +335,7 @@ struct kw_api_list kw_status_warnings_list(const struct kw_api *api, const struc
     if (kw_status_reports_culprit(api)[0]) kw_api_list_printf(&list, "%s", kw_status_reports_culprit(api));
     warn_failover_paused(&list, api);
     warn_operations(&list, api);
+    warn_backup_log(&list, api);
     warn_mixed_products(&list, api);
     kw_status_access_disabled_features(api, &list);
     kw_status_warnings_node_problems(api, 0, KW_PROBLEM_LEASE - 1, &list);

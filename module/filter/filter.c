@@ -17,6 +17,7 @@
 #include "module/batch/node/part_index.h"
 #include "module/batch/server/entry_call.h"
 #include "module/batch/server/part_server.h"
+#include "module/cut/cut.h"
 #include "module/families/families.h"
 #include "module/families/script_keys.h"
 #include "module/filter/bundle.h"
@@ -178,6 +179,7 @@ static void check_for_multi(void) {
 
 void kw_filter_on_loop(void) {
     if (entered) entered = kw_context_is_in_script();
+    if (kw_module_cut_is_scheduled) kw_module_cut_before_command();
     if (kw_fence_is_rejecting && may_have_multi && !kw_server_pause_has_postponed() && !kw_context_is_in_script())
         check_for_multi();
 }

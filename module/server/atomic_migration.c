@@ -10,6 +10,7 @@
 
 static kw_atomic_migration_import_fn *report_import;
 static struct kw_slot_set importing; /* Valkey only */
+static long long event_count;
 
 /* The phases of a job's events. Both servers have six, in different orders. */
 enum { PHASES = 6, REDIS_EXPORT_STARTED = 3, VALKEY_EXPORT_STARTED = 1 };
@@ -29,6 +30,7 @@ static void publish_import(rm_context *context, bool completed, int first_slot, 
 static void on_redis_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {
     const rm_redis_migration_info *info = data;
     if (phase >= PHASES || info->slots->count == 0) return;
+    event_count++;
 
     struct kw_slot_set slots = {0};
     for (int32_t i = 0; i < info->slots->count; i++)
@@ -62,6 +64,7 @@ static void track_valkey_import(rm_context *context, uint64_t phase, const rm_mi
 static void on_valkey_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {
     const rm_migration_info *info = data;
     if (phase >= PHASES || info->range_count == 0) return;
+    event_count++;
 
     struct kw_slot_set slots = {0};
     for (uint32_t i = 0; i < info->range_count; i++)
@@ -94,6 +97,10 @@ int kw_atomic_migration_init(rm_context *context, kw_atomic_migration_import_fn 
 bool kw_atomic_migration_slot_is_served(int slot) {
     if (rm.ClusterCanAccessKeysInSlot) return rm.ClusterCanAccessKeysInSlot(slot);
     return !kw_slot_set_has(&importing, (unsigned)slot);
+}
+
+long long kw_atomic_migration_count_events(void) {
+    return event_count;
 }
 
 bool kw_atomic_migration_is_importing(void) {

@@ -13,6 +13,8 @@ typedef void kw_atomic_migration_import_fn(int first_slot, int last_slot);
 int kw_atomic_migration_init(rm_context *context, kw_atomic_migration_import_fn *on_import);
 /* Returns false if the node only stores the slot, as during an import. */
 bool kw_atomic_migration_slot_is_served(int slot);
+/* Counts the starts and ends of this process's imports and exports. */
+long long kw_atomic_migration_count_events(void);
 /* Returns true while Valkey runs an import. */
 bool kw_atomic_migration_is_importing(void);
 /* Forgets the imports, which a promoted replica does not resume. */

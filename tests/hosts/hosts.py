@@ -42,7 +42,7 @@ CONFINED = ["setpriv", "--bounding-set=" + DROPPED_CAPS, "--inh-caps=" + DROPPED
 TREE_PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,python3-minimal,python3-apt,sudo,iproute2,procps"
 # The packages that the playbooks install in addition to Keyway's.
 PLAYBOOK_PACKAGES = ("redis-server redis-tools keepalived openssl adduser prometheus rclone ca-certificates "
-                     "libjansson4 libjemalloc2 liblz4-1 libssl3 libuv1 libxxhash0").split()
+                     "libjansson4 libjemalloc2 liblz4-1 libssl3 libuv1 libxxhash0 libzstd1").split()
 BOOT_S = 60
 FIRMWARE_S = 5  # longer than Keyway takes to notice that a host is lost
 

@@ -16,11 +16,11 @@ MB = 1024 * 1024
 class Deployment:
     """A cluster with a metadata service and a proxy."""
 
-    def __init__(self, add_cleanup, primaries, replicas=0, machine=harness.LOCAL, directives=None, **options):
+    def __init__(self, add_cleanup, primaries, replicas=0, machine=harness.LOCAL, directives=None, meta_directives=None, **options):
         self.cluster = Cluster(primaries, replicas, node_timeout=60000, machines=[machine] * primaries * (1 + replicas), **options)
         add_cleanup(self.cluster.stop)
         self.primaries = self.cluster.nodes[:primaries]
-        self.meta = MetaCluster(1, LONG_TIMEOUTS, machines=[machine])
+        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, **(meta_directives or {})}, machines=[machine])
         add_cleanup(self.meta.close)
         self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 60000, **(directives or {})}

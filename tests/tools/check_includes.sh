@@ -29,7 +29,7 @@ module/txn/program
 module/txn/protocol
 module/txn/server
 module/families module/health module/keyspace module/marks module/migration module/proxies
-module/batch/server
+module/batch/server module/cut
 module/filter module/streams
 module
 
@@ -75,6 +75,8 @@ cli/import/rebuild
 cli/import/sync
 cli/import/phases
 cli/import
+cli/backup/log
+cli/backup/follow
 cli/backup
 cli
 

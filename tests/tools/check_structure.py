@@ -18,7 +18,7 @@ MAX_FIELDS_PER_STRUCT = 50
 # These have one field for each configuration directive.
 SETTINGS = re.compile(r"kw_\w*settings")
 # Only these files may read a clock that starts when the host boots. api.h only declares the server's function.
-CLOCK_FILES = ("base/clock.c", "module/server/clock.h", "module/server/api.h")
+CLOCK_FILES = ("base/clock.c", "base/raw_clock.h", "module/server/clock.h", "module/server/api.h")
 RAW_CLOCK = re.compile(r"\b(?:CLOCK_MONOTONIC\w*|CLOCK_BOOTTIME|uv_now|uv_hrtime|uv_clock_gettime|MonotonicMicroseconds)\b")
 # A paused leader must not change a node, so the service sends only through meta/leader/authority.c. The other two files
 # send to metadata nodes. The service also runs locator.c.

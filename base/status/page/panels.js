@@ -361,5 +361,6 @@ export function service(model) {
     note(`Term ${status.term}, applied index ${integer(status.applied_index)}, reported by node ${status.id}`),
     status.backup_age_s >= 0 && note(`Last backup: ${duration(status.backup_age_s)} ago`),
     status.backup_age_s < 0 && note("No backup has been recorded"),
+    status.backup_log_age_s >= 0 && note(`Backup log: ${duration(status.backup_log_age_s)} behind`),
   ];
 }

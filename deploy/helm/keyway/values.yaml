@@ -153,6 +153,26 @@ backup:
     requests: {cpu: 250m, memory: 128Mi}
     limits: {memory: 1Gi}
 
+# The log for point-in-time recovery.
+log:
+  enabled: false
+  # How long to keep restore points.
+  keep: 7d
+  # An rclone destination, such as s3:bucket/log, and a Secret whose key rclone.conf defines it.
+  remote: ""
+  rcloneSecret: ""
+  # The log's directory on the volume. It is the release's name if this is empty.
+  directory: ""
+  # A PersistentVolumeClaim for the log. If this is empty, the chart creates one, and never deletes it.
+  existingClaim: ""
+  # A restore in this pod also needs room for twice the data.
+  storage:
+    size: 64Gi
+    className: ""
+  # There is no limit, because a restore in this pod needs the memory of a shard.
+  resources:
+    requests: {cpu: 250m, memory: 128Mi}
+
 # The Job that creates or attaches the cluster, and adds new shards and replicas. It runs after each install and upgrade.
 # The hooks that check upgrades and rollbacks use the same pod settings.
 setup:

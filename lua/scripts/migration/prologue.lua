@@ -11,7 +11,7 @@
 --   ?                 The source still has the key. Delete any copy.
 --   EXPIRETIME DUMP   The key was sent. Restore it if it is missing, and otherwise correct its expiry time.
 --   EXPIRETIME COPY   The key was copied in parts. Rename the hidden key COPY.
---   EXPIRETIME        The key was sent to a target without a replica. Correct its expiry time. If it has none, it has no field.
+--   EXPIRETIME        Keyway 0.2 has sent the key to a target without a replica. Correct its expiry time.
 --   *...              A RESP array of small keys that were copied in advance. This one field stands for a "?" for each.
 --
 -- One more field has the backup key's own name. It is "locked" from LOCK until UNLOCK, and "" between batches.

@@ -1,6 +1,7 @@
 -- On the source: moves the keys of a locked batch to the target, and keeps their values in the backup key.
 --
 -- By itself, MIGRATE deletes a key once the target has it. The key would be lost if the target died before replicating it.
+-- A restore point that falls inside MIGRATE would lack it too.
 -- This script therefore uses MIGRATE COPY, and then stores the value and deletes the key.
 --
 -- Returns the number of keys sent, a list of keys and their expiry times, the keys as "LENGTH:NAME" entries, and the
@@ -24,8 +25,8 @@ end
 return with_marker('mute', function(is_muted)
   --#include prologue
 
-  local backup, keeps_values, lists_names, ticket = ARGV[2], ARGV[7] == '1', ARGV[8] == '1', ARGV[9]
-  local FIRST_COUNT = 10 -- for each slot, the number of its keys and then their names
+  local backup, lists_names, ticket = ARGV[2], ARGV[7] == '1', ARGV[8]
+  local FIRST_COUNT = 9 -- for each slot, the number of its keys and then their names
 
   local key_count, expiries, names = 0, {}, {}
   local has_backup = redis.pcall('EXISTS', backup) == 1
@@ -60,15 +61,10 @@ return with_marker('mute', function(is_muted)
     redis.call('HDEL', backup, unpack(keys))
     local fields = {}
     for i = 1, #keys do
-      local entry = keeps_values and (key_expiries[i] or '-1') .. ' ' .. redis.call('DUMP', keys[i]) or key_expiries[i]
-      if entry then
-        fields[#fields + 1] = keys[i]
-        fields[#fields + 1] = entry
-      end
+      fields[#fields + 1] = keys[i]
+      fields[#fields + 1] = (key_expiries[i] or '-1') .. ' ' .. redis.call('DUMP', keys[i])
     end
-    if #fields > 0 then
-      redis.call('HSET', backup, unpack(fields))
-    end
+    redis.call('HSET', backup, unpack(fields))
   end
 
   local function add_to_reply(keys, key_expiries)

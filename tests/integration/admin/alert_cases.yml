@@ -35,6 +35,9 @@ tests:
       - {series: 'keyway_meta_is_leader', values: 1x150}
       - {series: 'keyway_meta_failover_paused', values: 0x60 1x90}
       - {series: 'keyway_meta_backup_age_seconds', values: 90000+60x150}
+      - {series: 'keyway_meta_backup_log_age_seconds', values: 5x60 60x90}
+      - {series: 'keyway_meta_backup_log_upload_age_seconds', values: 20x60 120x90}
+      - {series: 'keyway_meta_backup_log_gap_age_seconds', values: 9000x100 60+60x50}
       - {series: 'keyway_meta_unavailable_slots', values: 0x60 8192x90}
       - {series: 'keyway_meta_failover_problems', values: 0x60 1x90}
       - {series: 'keyway_meta_members', values: 3x150}
@@ -58,7 +61,7 @@ tests:
       - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
     promql_expr_test:
       - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
-      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 36}]}
+      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 39}]}
     alert_rule_test:
       - eval_time: 140m
         alertname: KeywayNoInSyncReplica

@@ -16,8 +16,7 @@ import docs
 import harness
 from backup_harness import BackupTest, Deployment, write_every_encoding
 from cli_harness import FAILED, USAGE
-from harness import bin_path, slot_of, temp_dir, wait_until
-from meta_harness import SECRET
+from harness import slot_of, wait_until
 from tls_harness import Authority, TlsOnly
 
 FILL = "for n = ARGV[1], ARGV[1] + 9999 do redis.call('ZADD', KEYS[1], n * 7919 % 1000003, 'player:' .. n) end"
@@ -213,44 +212,6 @@ class MatchingKeys(UndoTest):
             self.source.keyway("FLUSHED", mistake)
         events = self.cli("events", "--type", "flush", "--json", meta=self.source.meta.addresses()).stdout
         self.assertEqual((events.count(" at 10.0.0."), events.count(" at 10.0.1.")), (24, 3))
-
-
-@pytest.mark.core
-@pytest.mark.long
-class AppendOnlyFiles(UndoTest):
-    def recover(self, node, mistake, **variables):
-        """Follows the page on one node. `mistake` finds the offset in the output of the second step."""
-        directory = temp_dir("undo")
-        variables |= {"DATA": str(node.dir), "KEYWAY_META": self.source.meta.addresses()[0], "KEYWAY_META_SECRET": SECRET}
-
-        def run(heading):
-            (block,) = docs.blocks("operate/undo.md", "sh", heading)
-            script = block.text.replace("keyway-cli", bin_path("keyway-cli")).replace("redis-server", harness.redis_server())
-            done = subprocess.run(["sh", "-ec", script], cwd=directory, env=os.environ | variables, capture_output=True, text=True, timeout=60)
-            self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
-            return done.stdout
-
-        run("1. Copy the files")
-        variables["OFFSET"] = re.search(mistake, run("2. Find the mistake"))[1]
-        run("3. Cut the copy and convert it")
-        run("4. Restore the keys")
-
-    def test_documented_recovery(self):
-        self.source = Deployment(self.addCleanup, 2, 1, config={"appendonly": "yes", "appendfsync": "always"})
-        self.source("KEYWAY", "FAMILY", "SET", "carts", "cart:{*}:*")
-        self.source("MSETNX", *(word for n in range(4) for word in (f"cart:{n}:total", n)))
-        self.source("ZADD", "board", 1, "ann")
-        self.source("SET", "cached", 1, "EX", 3600, db=2)
-        expected = self.source.contents()
-
-        self.source("DEL", "board")
-        self.recover(self.source.cluster.owner(slot_of("board")), r"(\d+):DEL\n.*\n\d+-board", PATTERN="board")
-        self.assertSameContents(self.source.contents(), expected)
-
-        self.source("FLUSHALL")
-        for node in self.source.primaries:
-            self.recover(node, r"(\d+):FLUSHALL", PATTERN="*")
-        self.assertSameContents(self.source.contents(), expected)
 
 
 class FieldTtls(UndoTest):

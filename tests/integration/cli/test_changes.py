@@ -20,7 +20,8 @@ from web import Scrape
 INTERRUPTED = 130
 READ_ONLY = """status, doctor, events, top, slots, hotkeys, databases, advice, shard list, ops list, ops watch, proxy list,
     meta list, meta backup, families list, families check, lock list, lock info, lock watch, library list, library print,
-    backup verify, transactions list, local status, node config, completion, debug-bundle, memory, locate, assess"""
+    backup verify, backup list, backup search,
+    transactions list, local status, node config, completion, debug-bundle, memory, locate, assess"""
 # These run for a long time, and have their own options and signal handling.
 JOBS = ("import", "export", "lock run")
 PARKED_ID = "1767225600500-866-N-4f1c.0.2a/0.1"
@@ -118,6 +119,8 @@ class Changes(AttachedTest):
             "transactions abort": [PARKED_ID, "--yes"],
             "library load": [],
             "backup": [os.path.join(directory, "new")],
+            "backup follow": [os.path.join(directory, "log")],
+            "backup unfollow": [],
             "backup record": [os.path.join(directory, "old")],
             "restore": [os.path.join(directory, "old"), "--replace"],
             "snapshot": [],

@@ -28,6 +28,7 @@ COVERED = set()
 
 # A child of fork() lacks the TLS thread, and inherits any lock that the thread holds. Prefer posix_spawn().
 SAFE_FORKS = {
+    "cli/backup/replay.c": (1, "makes only async-signal-safe calls until it executes a program"),
     "cli/inspect/debug_bundle.c": (1, "forks before the first connection, which starts the thread"),
     "cli/local/process.c": (1, "makes only async-signal-safe calls until it executes a program"),
     "cli/lock/watchdog.c": (2, "makes only async-signal-safe calls"),
@@ -207,6 +208,21 @@ class Data(TlsTest):
         self.ok("restore", self.dir / "monday", "--replace")
         self.assertEqual(self.client()("GET", "saved"), b"before")
         self.ok("snapshot")
+
+    @covers("backup follow", "backup unfollow", "backup list", "backup search")
+    def test_backup_log(self):
+        log = self.dir / "log"
+        follower, _ = self.start("backup follow", log)
+        wait_until(lambda: log.exists() and "RESTORE POINTS" in self.ok("backup list", log), 60, "a restore point")
+        self.client().ok("SET", "logged", "before")
+        follower.terminate()
+        self.assertEqual(follower.wait(60), 0)
+        self.succeeded.add("backup follow")
+        self.assertIn("logged", self.ok("backup search", log, "--command", "SET"))
+        self.client().ok("SET", "logged", "after")
+        self.ok("restore", log, "--until", "latest", "--match", "logged", "--replace", "--server", harness.redis_server())
+        self.assertEqual(self.client()("GET", "logged"), b"before")
+        self.ok("backup unfollow")
 
     @covers("import", "import verify", "export", "export verify")
     def test_import_and_export(self):

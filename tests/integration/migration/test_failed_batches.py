@@ -310,7 +310,7 @@ class FailedBatchesOnValkey(FailedBatches):
 
 @pytest.mark.parametrize("replicas", [0, pytest.param(1, marks=[pytest.mark.core, pytest.mark.long])])
 def test_expiry_times_stay_exact_if_the_reply_to_a_batch_is_lost(replicas):
-    """MIGRATE sends relative times, and the lost reply had the absolute ones. Without a replica, the backup has no values."""
+    """MIGRATE sends relative times, and the lost reply had the absolute ones."""
     cluster, plan = harness.Cluster(2, replicas, 60000), link_faults.Plan()
     source, target = cluster.nodes[:2]
     expiries = {cluster.key(0, i): 4_000_000_000_000 + i for i in range(50)}

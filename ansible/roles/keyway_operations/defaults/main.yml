@@ -7,7 +7,12 @@ keyway_backup_host: "{{ groups['keyway_meta'][0] }}"
 keyway_backup_dir: /var/backups/keyway
 keyway_backup_keep: 7
 
-# rclone destination for a copy of each backup, such as s3:bucket/keyway, and the text of the rclone.conf that defines it.
+# Keep a log for point-in-time recovery on that host too. It is off by default for an attached cluster.
+keyway_backup_log: "{{ groups.get('keyway_shards', []) | length > 0 }}"
+keyway_backup_log_dir: /var/backups/keyway-log
+keyway_backup_log_keep: 7d
+
+# rclone destination for a copy of each backup and of the log, such as s3:bucket/keyway, and the text of the rclone.conf that defines it.
 keyway_backup_remote: ""
 keyway_backup_rclone_config: ""
 

@@ -14,6 +14,15 @@ argument_specs:
       keyway_backup_keep:
         type: int
         description: Number of backups to keep. At least 1.
+      keyway_backup_log:
+        type: bool
+        description: Keep a log for point-in-time recovery on the host that takes the backups.
+      keyway_backup_log_dir:
+        type: str
+        description: Directory for that log.
+      keyway_backup_log_keep:
+        type: str
+        description: How long to keep its restore points.
       keyway_backup_remote:
         type: str
         description: Destination to which rclone uploads each backup, such as s3:bucket/keyway.

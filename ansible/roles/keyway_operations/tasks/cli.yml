@@ -15,6 +15,7 @@
         mode: "0600"
       diff: false
       no_log: true
+      register: keyway_operations_cli_conf
   rescue:
     - name: Report the error that no_log hid
       ansible.builtin.fail:

@@ -1,0 +1,12 @@
+#!/bin/sh
+#
+# Keeps the backup log: log.sh DIRECTORY [OPTION ...]
+set -eu
+
+# A restore that has died with its pod leaves its temporary files.
+rm -rf "$TMPDIR"
+mkdir -m 700 "$TMPDIR"
+
+# The setup Job creates the cluster only once this pod is running.
+until keyway-cli shard list >/dev/null; do sleep 2; done
+exec keyway-cli backup follow "$@"
