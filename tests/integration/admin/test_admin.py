@@ -164,7 +164,7 @@ class Slowlog(Admin):
             ("KEYS", "none*"), ("SLOWLOG", "LEN"), ("MULTI",), ("SET", "k", 1), ("INCR", "k"), ("EXEC",), ("SELECT", 3), ("DBSIZE",),
             ("FLUSHDB",), ("CLIENT", "LIST", "ID", *range(1, 40)), ("SLOWLOG", "GET", -1),
         ]  # fmt: skip
-        with harness.Server().start() as plain, self.start_proxy().client() as c, plain.client() as j:
+        with harness.Server() as plain, self.start_proxy().client() as c, plain.client() as j:
             logs = [[client(*command) for command in commands][-1] for client in (c, j)]
         self.assertEqual(*([(entry[3], entry[5]) for entry in log] for log in logs))
 
