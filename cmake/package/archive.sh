@@ -2,7 +2,7 @@
 #
 # Usage: archive.sh BUILD_DIRECTORY NAME
 # Writes BUILD_DIRECTORY/archive/NAME.tar.gz, whose directory NAME has what `cmake --install` puts in /usr/local,
-# a README and the documentation.
+# and a README.
 set -eu
 umask 022
 build=$1
@@ -16,10 +16,6 @@ mv stage/usr/local "$name"
 # These are only examples here, so that unpacking an upgrade cannot overwrite the configuration.
 mv stage/etc/keyway/proxy.conf "$name/share/keyway-proxy/"
 mv stage/etc/keyway/meta.conf "$name/share/keyway-meta/"
-# The programs' messages refer to these pages, and a user of the archive may have no clone.
-mkdir -p "$name/share/doc/keyway/examples"
-cp -R --no-preserve=mode "$source/docs" "$source/README.md" "$source/CHANGELOG.md" "$name/share/doc/keyway/"
-install -m 644 "$source"/examples/*.* "$name/share/doc/keyway/examples/"
 install -m 644 "$source/cmake/package/archive-README.md" "$name/README.md"
 tar --create --gzip --file "$name.tar.gz" --sort=name --owner=0 --group=0 --numeric-owner \
     --mtime="@${SOURCE_DATE_EPOCH:-$(date +%s)}" "$name"

@@ -8,6 +8,8 @@ import subprocess
 
 import pytest
 
+from check_pages import broken_links
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 LIBRARIES = ["libuv", "hiredis", "openssl", "libssl", "libcrypto", "jansson", "libxxhash", "jemalloc"]
 SERVER_UNITS = ["redis", "redis-server", "redis-server@", "valkey", "valkey-server", "valkey-server@"]
@@ -97,7 +99,10 @@ def test_build_and_install(tmp_path):
 
     # The configured prefix.
     run("cmake", "--install", build)
-    assert {str(path.relative_to(prefix)) for path in prefix.rglob("*") if path.is_file()} == {
+    manual = prefix / "share/doc/keyway"
+    assert (manual / "docs/README.md").is_file() and (manual / "examples/keyway-lock.js").is_file()
+    assert [(page, problem) for page in manual.rglob("*.md") for problem in broken_links(page)] == []
+    assert {str(path.relative_to(prefix)) for path in prefix.rglob("*") if path.is_file() and not path.is_relative_to(manual)} == {
         "bin/keyway-cli",
         "bin/keyway-proxy",
         "etc/keyway/proxy.conf",

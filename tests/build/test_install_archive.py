@@ -47,3 +47,11 @@ def test_an_interrupted_upgrade_is_not_recorded_as_either_version(tmp_path, inst
         installer.main(make_archive(tmp_path, "new"), "keyway-module")
     assert (installer.PREFIX / MODULE).read_text() == "new"
     assert not record.exists()
+
+
+def test_the_manual_comes_with_keyway_cli(tmp_path, installer):
+    files = {tmp_path / "tree" / name for name in (*installer.REQUIRED_FILES["keyway-cli"], "share/doc/keyway/docs/operate/backup.md")}
+    for path in files:
+        path.parent.mkdir(parents=True)
+        path.touch()
+    assert set(installer.find_files(tmp_path / "tree", "keyway-cli")) == files

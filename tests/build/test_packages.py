@@ -30,6 +30,8 @@ FILES = {
         "/usr/bin/keyway-cli",
         "/usr/lib/systemd/system/keyway-host.service",
         "/usr/share/bash-completion/completions/keyway-cli",
+        "/usr/share/doc/keyway/docs/deploy/module.md",
+        "/usr/share/doc/keyway/examples/keyway_lock.py",
         "/usr/share/man/man1/keyway-cli.1.gz",
     ],
 }

@@ -37,6 +37,8 @@ def find_files(tree, component):
         files += found
     for pattern in OPTIONAL_FILES:
         files += tree.glob(pattern.format(component))
+    if component == "keyway-cli":
+        files += (path for path in tree.glob("share/doc/keyway/**/*") if path.is_file())
     return files
 
 
