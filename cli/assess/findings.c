@@ -96,7 +96,7 @@ static void describe_bottleneck(const struct kw_workload *workload, const struct
     default:
         kind = "the key";
         if (unit->marked * 10 < unit->count)
-            remedy = "It is rarely written, so see docs/develop/hot-reads.md.";
+            remedy = "It is rarely written, so see docs/develop/leaderboards.md.";
         else
             remedy = "If your own code writes it, split it as in docs/develop/leaderboards.md. If a job library such "
                      "as Sidekiq or Celery does, do not expect more jobs per second than on one server.";
