@@ -36,7 +36,7 @@ class Row:
 
     @property
     def ratios(self) -> list[float | None]:
-        return [cell and cell.keyway / cell.plain for cell in self.cells]
+        return [cell.keyway / cell.plain if cell else None for cell in self.cells]
 
     @property
     def growth(self) -> tuple[float, float] | None:

@@ -23,7 +23,7 @@ top --once
 memory
 slots
 locate key:1
-hotkeys --duration 1s
+hotkeys
 databases
 advice
 debug-bundle
@@ -42,12 +42,12 @@ families del other
 snapshot
 backup {scratch}/backup
 backup verify {scratch}/backup
-restore {scratch}/backup --match key:1* --replace --yes
-restore {scratch}/backup --match * --replace --yes
+restore {scratch}/backup --match key:1* --replace
+restore {scratch}/backup --match * --replace
 export {target} --no-follow
 assess {target} --duration 1s
 FLUSHALL
-restore {scratch}/backup --yes
+restore {scratch}/backup
 FLUSHALL
 import {target} --no-follow
 reshard --slots 2000 --from {primary} --to {other_primary} --yes

@@ -30,9 +30,13 @@ class Interface:
     wrapper: str = ""
     has_large_neighbor: bool = False  # the selected database stays small, and another one grows
 
+    @property
+    def is_transaction(self) -> bool:
+        return self.wrapper in ("multi", "watch")
+
     def applies_to(self, call: Call) -> bool:
         if self.placement in ("shard", "shards"):
-            return len(call.keys) > 1 or (self.wrapper == "multi" and len(call.keys) == 1)
+            return len(call.keys) > 1 or (self.is_transaction and len(call.keys) == 1)
         if self.has_large_neighbor:
             return not call.keys
         return bool(call.keys) or self.placement != "family"
@@ -52,6 +56,7 @@ INTERFACES = (
     Interface("shards", "shards"),
     Interface("MULTI", wrapper="multi"),
     Interface("MULTI, shards", "shards", wrapper="multi"),
+    Interface("WATCH, shards", "shards", wrapper="watch"),
     Interface("script", wrapper="script"),
     Interface("script, database 3", database=3, wrapper="script"),
     Interface("script, shards", "shards", wrapper="script"),
@@ -100,9 +105,10 @@ class Side:
         self.user = stack.enter_context(system.client(interface.database, interface.is_restricted))
 
     def request(self, words: list[Any], keys: list[str], other_key: str) -> list[Command]:
-        if self.interface.wrapper == "multi":
+        if self.interface.is_transaction:
             crosses = self.interface.placement == "shards" and len(keys) == 1
-            return [["MULTI"], words, *([["INCR", other_key]] if crosses else []), ["EXEC"]]
+            watch = [["WATCH", *keys]] if self.interface.wrapper == "watch" else []
+            return [*watch, ["MULTI"], words, *([["INCR", other_key]] if crosses else []), ["EXEC"]]
         if self.interface.wrapper != "script":
             return [words]
         values = [word for word in words[1:] if word not in keys]
@@ -121,7 +127,7 @@ class Side:
 
     def works(self, request: list[Command]) -> bool:
         reply = self.user.pipeline(request)[-1]
-        replies = reply if self.interface.wrapper == "multi" and isinstance(reply, list) else [reply]
+        replies = reply if self.interface.is_transaction and isinstance(reply, list) else [reply]
         return not any(isinstance(each, harness.ReplyError) for each in replies)
 
     def turn(self, request: list[Command], max_repeats: int) -> float:
@@ -228,7 +234,7 @@ class Runner:
         is_small = self.size < 1000
         if is_destructive or (names and call.writes and (is_small or not is_repeatable or "store" in " ".join(call.words).lower())):
             self.forget(call, names)
-        return Cell(*map(min, samples)) if works else None
+        return Cell(min(samples[0]), min(samples[1])) if works else None
 
 
 def run(keyway: Keyway, plain: System, calls: list[Call], interface: Interface, size: int, seed: int, rounds: int) -> Iterator[tuple[Call, Cell]]:

@@ -45,7 +45,8 @@ class Keyway(System):
 
     def cli(self, *args: Any) -> str:
         argv = [harness.bin_path("keyway-cli"), *map(str, args)]
-        argv.insert(argv.index("--") if "--" in argv else len(argv), f"--dir={self.directory}")
+        if args[0] not in ("completion", "help") and args[:2] != ("node", "config"):
+            argv.insert(argv.index("--") if "--" in argv else len(argv), f"--dir={self.directory}")
         done = subprocess.run(argv, capture_output=True, text=True, stdin=subprocess.DEVNULL, cwd=self.directory, check=False)
         is_finding = args[0] in ("doctor", "status") and done.returncode == 1
         assert done.returncode == 0 or is_finding, f"keyway-cli {args[0]} has failed: {done.stdout}{done.stderr}"

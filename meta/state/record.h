@@ -62,7 +62,7 @@ enum { KW_REQUEST_ID_SIZE = 16 };
 
 struct kw_meta_record {
     enum kw_meta_record_type type;
-    unsigned char request_id[KW_REQUEST_ID_SIZE]; /* idempotency key; all zeros for none */
+    [[gnu::nonstring]] unsigned char request_id[KW_REQUEST_ID_SIZE]; /* idempotency key; all zeros for none */
     unsigned table;                               /* enum kw_meta_table; PUT, DELETE */
     uint64_t expect;
     const void *key; /* borrowed */
