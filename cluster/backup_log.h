@@ -23,7 +23,7 @@
 
 enum {
     KW_BACKUP_LOG_REPORT_MS = 5 * 1000,  /* how often it writes the record */
-    KW_BACKUP_LOG_SILENT_MS = 30 * 1000, /* after this, it counts as dead, and another one may start */
+    KW_BACKUP_LOG_SILENT_MS = 15 * 1000, /* after this, it counts as dead, and another one may start */
 };
 
 /* Each age is in seconds, or -1 if it does not apply. Before the first point or upload, it counts from `started`. */

@@ -4,7 +4,7 @@
  *   1. Select the keys whose names match.
  *   2. Ask the primaries which of them exist. A dry run stops here.
  *   3. Build a hidden copy of each key in that key's slot, with short commands. The copies have a TTL, so those of an
- *      interrupted run disappear by themselves.
+ *      interrupted run disappear by themselves. A small key that does not exist is simply created instead.
  *   4. Rename each complete copy with a script, which checks again whether the key exists.
  *
  * A long lock, a slot migration, a planned failover or a change of the key families repeats steps 2 to 4, but only for
@@ -62,6 +62,8 @@ struct key {
     struct kw_str stored, copy; /* owned; the names on the node */
     struct kw_str command;      /* owned; until the node has accepted it */
     unsigned slot;
+    bool is_simple; /* one command can create it */
+    bool is_direct; /* it is also missing, so it gets no copy in this attempt */
     enum outcome outcome;
     char replication_id[REPLICATION_ID_SIZE]; /* the node's, before the first part; empty if there are no parts */
 };
@@ -115,7 +117,8 @@ static bool select_entry(void *ctx, struct kw_rdb *rdb) {
     *key = (struct key){.value_at = entry->value_at,
                         .expires_ms = entry->expires_ms,
                         .gone_ms = kw_restore_key_expiry_ms(rdb),
-                        .database = database};
+                        .database = database,
+                        .is_simple = kw_restore_key_is_simple(entry)};
     if (restore->options->prefix != NULL) kw_str_append_text(&key->name, restore->options->prefix);
     kw_str_append(&key->name, name.data, name.len);
     if (has_expired(key)) key->outcome = EXPIRED;
@@ -155,6 +158,7 @@ static const struct kw_cli_redis_node *node_of(const struct restore *restore, co
 static enum verdict judge_reply(struct restore *restore, const struct key *key, const redisReply *reply) {
     const struct kw_cli_redis_node *node = node_of(restore, key);
     if (reply != NULL && reply->type != REDIS_REPLY_ERROR) return ACCEPTED;
+    if (key->is_direct && kw_redis_reply_is_error(reply, "BUSYKEY")) return ACCEPTED;
     restore->shards.obstacle = NULL;
     if (reply == NULL)
         return KW_FAIL(STOPPED, "Lost the connection to node %s: %s.", node->name, kw_cli_link_failure(node->link));
@@ -188,7 +192,7 @@ static void pause_after_rejection(struct restore *restore, const struct key *key
 
 struct round {
     void (*write)(const struct restore *restore, const struct key *key, struct kw_str *command);
-    enum outcome (*read)(const struct restore *restore, const struct key *key, const redisReply *reply); /* or NULL */
+    enum outcome (*read)(const struct restore *restore, struct key *key, const redisReply *reply); /* or NULL */
 };
 
 /* Sends the keys' commands, and removes those that are accepted. Sets `*rejected` to one of the other keys. */
@@ -245,22 +249,29 @@ static void write_exists(const struct restore *restore KW_UNUSED, const struct k
     kw_resp_command(command, "EXISTS %.*s", KW_ARG(key->stored));
 }
 
-static enum outcome read_exists(const struct restore *restore, const struct key *key KW_UNUSED,
-                                const redisReply *reply) {
+static enum outcome read_exists(const struct restore *restore, struct key *key, const redisReply *reply) {
     bool exists = kw_redis_reply_int(reply, 0) > 0;
+    key->is_direct = key->is_simple && !exists;
     if (exists && !restore->options->replace) return EXISTING;
     if (!kw_cli_change_is_dry_run()) return PENDING;
     return exists ? REPLACED : CREATED;
 }
 
+/* A client may have created the key since the check. Replacing it then takes another attempt, with a copy. */
+static enum outcome read_built(const struct restore *restore, struct key *key, const redisReply *reply) {
+    if (!key->is_direct) return PENDING;
+    if (reply->type == REDIS_REPLY_ERROR) return restore->options->replace ? PENDING : EXISTING;
+    return has_expired(key) ? EXPIRED : CREATED;
+}
+
 static void write_publish(const struct restore *restore, const struct key *key, struct kw_str *command) {
+    if (key->is_direct) return;
     kw_resp_command(command, "EVAL %s 2 %.*s %.*s %llu %d %s", kw_lua_restore_publish, KW_ARG(key->copy),
                     KW_ARG(key->stored), (unsigned long long)key->expires_ms, restore->options->replace,
                     key->replication_id);
 }
 
-static enum outcome read_publish(const struct restore *restore KW_UNUSED, const struct key *key,
-                                 const redisReply *reply) {
+static enum outcome read_publish(const struct restore *restore KW_UNUSED, struct key *key, const redisReply *reply) {
     for (enum outcome outcome = CREATED; outcome < OUTCOMES; outcome++) {
         if (strcmp(kw_redis_reply_string(reply), outcomes[outcome].name) == 0) return outcome;
     }
@@ -351,7 +362,9 @@ static bool copy_entry(void *ctx, struct kw_rdb *rdb) {
 
     if (key->outcome == PENDING) {
         key->replication_id[0] = '\0';
-        struct kw_restore_key_copy copy = {{key->copy.data, key->copy.len}, &key->command, run_part, restore};
+        const struct kw_str *name = key->is_direct ? &key->stored : &key->copy;
+        struct kw_restore_key_copy copy = {
+            {name->len > 0 ? name->data : "", name->len}, &key->command, run_part, restore, key->is_direct};
         if (!kw_restore_key_copy(rdb, &copy) || !pace(restore, key->command.len)) return false;
     }
     restore->next_key++;
@@ -365,7 +378,8 @@ static bool build_copies(struct restore *restore) {
     cursor.progress.step = NULL;
     restore->next_key = 0;
     restore->has_copies = true;
-    return kw_archive_read(&restore->archive, &cursor, copy_entry, restore) && run_round(restore, (struct round){0});
+    return kw_archive_read(&restore->archive, &cursor, copy_entry, restore) &&
+           run_round(restore, (struct round){NULL, read_built});
 }
 
 /* The copies would expire, but a node that they have filled up would reject the applications' writes until then. */
@@ -394,7 +408,12 @@ static bool restore_pending_keys(struct restore *restore) {
     if (!has_pending_keys(restore)) return true;
     if (!build_copies(restore)) return false;
     if (!run_round(restore, (struct round){write_publish, read_publish})) return false;
-    return !has_pending_keys(restore) || kw_backup_shards_postpone(&restore->shards, COPY_LOST);
+    for (const struct key *key = restore->keys; key < restore->keys + restore->key_count; key++) {
+        if (key->outcome != PENDING) continue;
+        return kw_backup_shards_postpone(&restore->shards,
+                                         key->is_direct ? "a client has just created a key" : COPY_LOST);
+    }
+    return true;
 }
 
 static bool attempt_segment(struct kw_backup_shards *shards, void *ctx) {

@@ -123,10 +123,11 @@ static void write_payload(void *ctx, const void *bytes, size_t len) {
 static void restore_value(struct load *load) {
     const struct kw_rdb_entry *entry = &load->rdb->entry;
     unsigned char version[2] = {entry->type->version, 0}, crc[8];
-    if (load->copy)
+    bool creates = load->copy && load->copy->is_final;
+    if (load->copy && !creates)
         kw_resp_command_start(load->out, 2, "RESTORE %.*s %d", KW_ARG(load->key), COPY_TTL_MS);
     else
-        kw_resp_command_start(load->out, 3, "RESTORE %.*s %llu", KW_ARG(load->key),
+        kw_resp_command_start(load->out, creates ? 2 : 3, "RESTORE %.*s %llu", KW_ARG(load->key),
                               (unsigned long long)entry->expires_ms);
     begin_bulk(load, entry->value_bytes + PAYLOAD_EXTRA);
     write_payload(load, &entry->type->code, 1);
@@ -134,7 +135,8 @@ static void restore_value(struct load *load) {
     write_payload(load, version, sizeof(version));
     for (unsigned i = 0; i < sizeof(crc); i++) crc[i] = (unsigned char)(load->crc >> (8 * i));
     kw_str_append(load->out, crc, sizeof(crc));
-    kw_str_append_text(load->out, "\r\n$7\r\nREPLACE\r\n");
+    kw_str_append_text(load->out, "\r\n");
+    kw_str_resp_text(load->out, creates ? "ABSTTL" : "REPLACE");
     if (load->copy) return;
     kw_str_resp_text(load->out, "ABSTTL");
     end_command(load);
@@ -418,7 +420,13 @@ void kw_restore_key_send(struct kw_rdb *rdb, struct kw_restore_sender *sender) {
     send_value(&(struct load){.rdb = rdb, .sender = sender, .key = {rdb->entry.name.data, rdb->entry.name.len}});
 }
 
+/* The node would accept a hash whose fields have all just expired, and create nothing. */
+bool kw_restore_key_is_simple(const struct kw_rdb_entry *entry) {
+    return !is_large(entry) && !entry->type->has_field_ttls;
+}
+
 bool kw_restore_key_copy(struct kw_rdb *rdb, const struct kw_restore_key_copy *copy) {
+    KW_ASSERT(!copy->is_final || kw_restore_key_is_simple(&rdb->entry));
     struct load load = {.rdb = rdb, .copy = copy, .key = copy->name};
     send_value(&load);
     return !load.is_stopped;

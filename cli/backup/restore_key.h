@@ -23,7 +23,11 @@ struct kw_restore_key_copy {
      */
     bool (*run_part)(void *ctx, unsigned count);
     void *ctx;
+    bool is_final; /* `name` is the key's own. Its command sets the real TTL, and fails with BUSYKEY if it exists. */
 };
+
+/* Returns true if one command can create the key, so that it needs no temporary name. */
+bool kw_restore_key_is_simple(const struct kw_rdb_entry *entry);
 
 /*
  * Builds a large key with `run_part`, and returns false if that stops it. For any other key, leaves one command in

@@ -87,7 +87,7 @@ static redisReply *ask(const struct visit *visit, const char *command) {
         shard->control = NULL;
     } else if (reply->type == REDIS_REPLY_ERROR) {
         if (kw_redis_reply_is_error(reply, "NOAUTH") || kw_redis_reply_is_error(reply, "NOPERM"))
-            (void)refuse(visit, KW_CLI_TEXT("It has denied `%s`: %s. Log in as a user with administrative commands.",
+            (void)refuse(visit, KW_CLI_TEXT("It has denied `%s` (%s). Log in as a user with administrative commands.",
                                             command, KW_CLI_PRINTABLE(reply->str)));
         else if (kw_redis_reply_is_error(reply, "ERR unknown command"))
             (void)block(shard, "needs the server module of Keyway 0.3 or later", "");

@@ -11,9 +11,12 @@
 #include "base/clock.h"
 #include "cli/backup/log/moment.h"
 #include "cli/lib/format.h"
+#include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cluster/backup_log.h"
 #include "cluster/redis_reply.h"
+
+enum { POLL_MS = 250 };
 
 /* Returns false if the service is unavailable. Sets `stored` to NULL if there is no record. */
 static bool read_stored(const struct kw_follower_record *record, json_t **stored) {
@@ -23,12 +26,30 @@ static bool read_stored(const struct kw_follower_record *record, json_t **stored
     return reply != NULL;
 }
 
+static bool names_rival(const struct kw_follower_record *record, const json_t *stored) {
+    bool is_recent = kw_moment_now_ms() - kw_segment_number(stored, "updated") < KW_BACKUP_LOG_SILENT_MS;
+    return is_recent && strcmp(kw_segment_text(stored, "owner"), record->owner) != 0;
+}
+
 static bool has_no_rival(const struct kw_follower_record *record, const json_t *stored) {
-    bool is_alive = kw_moment_now_ms() - kw_segment_number(stored, "updated") < KW_BACKUP_LOG_SILENT_MS;
-    if (!is_alive || strcmp(kw_segment_text(stored, "owner"), record->owner) == 0) return true;
+    if (!names_rival(record, stored)) return true;
     return kw_report_error("Another `keyway-cli backup follow` runs on host %s, and a cluster can have only one. Stop "
-                           "that one first. If it has crashed, try again in %d seconds.",
-                           KW_CLI_PRINTABLE(kw_segment_text(stored, "host")), KW_BACKUP_LOG_SILENT_MS / 1000);
+                           "that one first.",
+                           KW_CLI_PRINTABLE(kw_segment_text(stored, "host")));
+}
+
+/* A rival that has just crashed leaves a recent record too. This waits until it is either renewed or old. */
+static bool read_settled(const struct kw_follower_record *record, json_t **stored) {
+    if (!read_stored(record, stored)) return false;
+    int64_t updated_ms = kw_segment_number(*stored, "updated");
+    uint64_t deadline_ms = kw_clock_ms() + 2 * KW_BACKUP_LOG_SILENT_MS; /* its clock may be ahead */
+    while (names_rival(record, *stored) && kw_segment_number(*stored, "updated") == updated_ms &&
+           kw_clock_ms() < deadline_ms) {
+        kw_process_pause_ms(POLL_MS);
+        json_decref(*stored);
+        if (!read_stored(record, stored)) return false;
+    }
+    return true;
 }
 
 bool kw_follower_record_check(struct kw_follower_record *record) {
@@ -37,7 +58,7 @@ bool kw_follower_record_check(struct kw_follower_record *record) {
     (void)snprintf(record->owner, sizeof(record->owner), "%s-%llu", record->writer->log,
                    (unsigned long long)info.st_ino);
     json_t *stored;
-    if (!read_stored(record, &stored)) return kw_cli_meta_failed(record->meta, "backup follow") == KW_EXIT_OK;
+    if (!read_settled(record, &stored)) return kw_cli_meta_failed(record->meta, "backup follow") == KW_EXIT_OK;
     record->names_this_log = strcmp(kw_segment_text(stored, "log"), record->writer->log) == 0;
     /* A follower that keeps crashing must not keep restarting the clock of the alert. */
     bool had_upload = json_object_get(stored, "uploaded") != NULL;

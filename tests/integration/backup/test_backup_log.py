@@ -515,6 +515,49 @@ class Operation(LogTest):
 
 
 class OtherOperations(LogTest):
+    def test_transfers_with_durable_replicas_families_and_users(self):
+        """The temporary cluster gets the settings and the users, and its recovery waits for as many replicas."""
+        self.source, target = Deployment(self.addCleanup, 2, 1), Deployment(self.addCleanup, 3, 1)
+        self.source.meta.wait_in_sync()
+        self.source("KEYWAY", "FAMILY", "SET", "accounts", "account:{*}:*")
+        self.source("KEYWAY", "CONFIG", "SET", "durable", 1)
+        self.source("ACL", "SETUSER", "shop", "on", ">secret", "~*", "+@all")
+        accounts = [f"account:{n}:cents" for n in range(40)]
+        self.source("MSET", *(word for account in accounts for word in (account, BALANCE)))
+        script = "redis.call('DECRBY', KEYS[1], 7) redis.call('INCRBY', 'account:' .. ARGV[1] .. ':cents', 7)"
+
+        def transfer(client):
+            source, receiver = random.sample(accounts, 2)
+            client.pipeline([("MULTI",), ("DECRBY", source, 7), ("INCRBY", receiver, 7), ("EXEC",)])
+
+        def run_script(client):
+            client("EVAL", script, 1, random.choice(accounts), random.randrange(len(accounts)))
+
+        self.follow()
+        with self.clients(*[transfer, run_script] * 4):
+            points = [self.moment() for _ in range(4)]
+        self.stop_follower()
+        for point in points:
+            self.assertSuccess(self.go_back(point, "--replace", into=target))
+            self.assertEqual(sum(map(int, target("MGET", *accounts))), BALANCE * len(accounts))
+
+    def test_large_value_that_is_being_renamed(self):
+        self.source, target = Deployment(self.addCleanup, 2), Deployment(self.addCleanup, 3)
+        names = [self.key(shard, "board") for shard in (0, 1)]
+        self.source("ZADD", names[0], *(word for n in range(60000) for word in (n, f"member {n:030}")))
+
+        def rename(client):
+            client("RENAME", *names)
+            client("RENAME", *reversed(names))
+
+        self.follow()
+        with self.clients(rename):
+            points = [self.moment() for _ in range(3)]
+        self.stop_follower()
+        for point in points:
+            self.assertSuccess(self.go_back(point, "--replace", into=target))
+            self.assertEqual(sorted(target("ZCARD", name) for name in names), [0, 60000])
+
     def test_atomic_migration_is_a_gap(self):
         if not harness.has_atomic_migration():
             self.skipTest("The server has no atomic slot migration.")

@@ -108,6 +108,14 @@ class MatchingKeys(UndoTest):
         self.assertExit(self.restore("--match", "b", "--prefix", "keyway:{"), FAILED, "name is reserved")
         self.assertExit(self.restore("--db", 0, "--replace"), USAGE, "require --match")
 
+    def test_missing_small_keys_need_no_copies(self):
+        self.source("MSET", *(word for n in range(50) for word in (f"small:{n}", n)))
+        self.assertSuccess(self.backup())
+        self.source("FLUSHALL")
+        before = [node.calls("rename") for node in self.source.primaries]
+        self.assertSuccess(self.restore("--match", "small:*", into=self.source), "Restored 50 keys")
+        self.assertEqual(([node.calls("rename") for node in self.source.primaries], self.source("GET", "small:7")), (before, b"7"))
+
     def test_expired_key_does_not_replace_a_live_one(self):
         self.source("SET", "session", "old", "PX", int(2000 * harness.TIME_SCALE))
         self.assertSuccess(self.backup())

@@ -1,5 +1,7 @@
 """Automatic failback, on three hosts that each run one primary and one replica. Each host is a loopback address."""
 
+import os
+import subprocess
 import threading
 import time
 import unittest
@@ -93,6 +95,18 @@ class Failback(unittest.TestCase):
         reason = "%s is one of 2 primaries on its host, and the host of its replica %s has 0" % (self.cluster.nodes[4].addr, lost[0].addr)
         self.assertEqual([reason in message for message in self.failbacks()], [True] * 2)
         self.assertIn(reason, self.leader.log())
+
+    def test_backup_log_does_not_prevent_it(self):
+        self.start(replica_hosts=["127.0.1.%d" % number for number in (2, 3, 4)])
+        argv = [harness.bin_path("keyway-cli"), "backup", "follow", harness.temp_dir("log"), "--meta", self.meta.addresses()[0]]
+        with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, env={**os.environ, "KEYWAY_META_SECRET": SECRET}) as follower:
+            try:
+                self.assertTrue(any("has restore points" in line for line in follower.stdout))
+                self.assert_no_failback()  # lets the leader see the follower
+                self.configure("zones", "a=127.0.0.* b=127.0.1.*")
+                wait_until(lambda: len(set(self.primary_hosts()) & set(HOSTS)) == 2, 30, "one primary to move to the other zone")
+            finally:
+                follower.kill()
 
     def test_primaries_spread_over_zones(self):
         self.start(replica_hosts=["127.0.1.%d" % number for number in (2, 3, 4)])
