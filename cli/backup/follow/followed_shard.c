@@ -136,8 +136,10 @@ static bool check_output_limit(const struct visit *visit) {
 
 static redisContext *open_sync_link(const struct visit *visit, const char *options, const char *position) {
     char error[KW_SYNC_LINK_TEXT_SIZE];
-    redisContext *link = kw_sync_link_open(visit->context->login, visit->shard->address, visit->valkey_version, options,
-                                           position, error);
+    /* Valkey's CLUSTER SETSLOT waits for every replica that has announced a version, so only a base may do that. */
+    const char *version = position[0] == '?' ? visit->valkey_version : "";
+    redisContext *link =
+        kw_sync_link_open(visit->context->login, visit->shard->address, version, options, position, error);
     if (link == NULL) (void)block(visit->shard, "has refused to replicate", error);
     return link;
 }
