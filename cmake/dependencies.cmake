@@ -40,7 +40,7 @@ if(KEYWAY_TESTS OR KEYWAY_FUZZ)
   kw_require(LUA "Lua 5.1, for the tests" liblua5.1-0-dev lua5.1 lua-5.1 lua51)
 endif()
 
-# Versions of libraft before 0.22 can lose acknowledged entries (docs/decisions/0007).
+# Versions of libraft before 0.22 can lose acknowledged entries (docs/internals/metadata.md).
 string(TOUPPER "${KEYWAY_META}" meta)
 if(KEYWAY_TESTS OR KEYWAY_FUZZ OR KEYWAY_PORTABLE)
   if(NOT meta)

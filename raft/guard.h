@@ -1,5 +1,5 @@
 /*
- * The guard wraps libraft's I/O interface to work around bugs in libraft 0.22. docs/decisions/0007-libraft-guard.md
+ * The guard wraps libraft's I/O interface to work around bugs in libraft 0.22. docs/internals/metadata.md
  * describes each rule and the failure that it prevents. It works with any struct raft_io, including the simulator's,
  * and runs on the loop thread.
  *

@@ -1,5 +1,5 @@
 /*
- * Manages the active format level (docs/decisions/0009-format-levels.md). A new service starts at the level of its
+ * Manages the active format level (docs/internals/metadata.md). A new service starts at the level of its
  * first leader. After that, the level rises only on request, because older versions then cannot read the log: that ends
  * rollback. It never decreases, because the log and snapshots keep data that needs it.
  *

@@ -5,7 +5,7 @@
  * A key is *tracked* while its copy is known to equal the original at the offset up to which the stream has been read.
  * The stream's commands are replayed only on tracked keys. Any other key that it names is queued and copied again,
  * which is idempotent. So is a tracked key as soon as anything about it is in doubt. See
- * docs/decisions/0028-import-replay.md.
+ * docs/internals/import.md.
  *
  * A job keeps its state only in memory. It starts with an empty target, and cannot be resumed once it has stopped. It
  * therefore outlives a lost connection and a failed request.

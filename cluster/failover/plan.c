@@ -34,7 +34,7 @@
  *   - The candidate fails, and may or may not have been promoted (promotion.c and unrecorded_order.c).
  *   - The leader fails. Its successor has only the record, and repeats the checks of the recorded step.
  *
- * meta/failover/ carries out the actions. docs/decisions/0010-failover.md explains the design.
+ * meta/failover/ carries out the actions. docs/internals/failover.md explains the design.
  */
 #include "cluster/failover/plan.h"
 

@@ -16,7 +16,7 @@
  *   FORGET  The source's replica still has the backup. A client deletes a key on the target, and the repair after
  *           the failover restores it.
  *
- * See docs/decisions/0022-migrate-batch-locks.md.
+ * See docs/internals/migration.md.
  *
  * Large keys are copied in advance, because MIGRATE would block both nodes. On Redis, so are many small keys, because
  * scripts wait while their slot is open. Such a slot has a window of its own, which starts with:

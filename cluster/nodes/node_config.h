@@ -3,7 +3,7 @@
  *
  * Managed settings are those that failover by the metadata service needs. Their previous values are saved on the node
  * itself, so that they can be restored without the service. Stored settings are those that clients change with CONFIG
- * SET through a proxy. See docs/decisions/0010-failover.md.
+ * SET through a proxy. See docs/internals/failover.md.
  *
  * No I/O; thread-safe.
  */

@@ -2,7 +2,7 @@
  * Stable shard IDs. Redis Cluster does not number its shards, so the metadata service keeps a registry of the shard
  * that each node last belonged to, and updates it with every slot map. Proxies and keyway-cli apply the same rules to
  * that registry and their own topology. Without a registry, shards are numbered from 1 in the order of their lowest
- * slots. See docs/decisions/0019-shard-ids-and-events.md. No I/O; thread-safe.
+ * slots. See docs/internals/metadata.md. No I/O; thread-safe.
  *
  * The replicated state machine depends on these rules, so changing them needs a new format level.
  */

@@ -4,7 +4,7 @@
  * that leads to the globals. The script follows in the same block, so it cannot escape that scope.
  *
  * The facts serve only to keep the preamble short and fast. The check fails closed: wrong facts may deny a
- * permitted command, but never run one unchecked. See docs/decisions/0017-script-rights.md. Thread-safe.
+ * permitted command, but never run one unchecked. See docs/internals/scripts.md. Thread-safe.
  */
 #pragma once
 

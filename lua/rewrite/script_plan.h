@@ -1,7 +1,7 @@
 /*
  * The planner decides how one call of a script or function runs: which checks go in front of it, how its key names are
  * translated, and whether it can leave its slot. No other code makes these choices. It has no side effects, and is
- * thread-safe. See docs/decisions/0024-script-pipeline.md.
+ * thread-safe. See docs/internals/scripts.md.
  */
 #pragma once
 

@@ -1,6 +1,6 @@
 /*
  * Changes the key families, and moves the keys whose stored name changes while clients keep running. The nodes enforce
- * each phase (module/families/families.c), so no proxy has to agree. docs/decisions/0013-families.md has the safety
+ * each phase (module/families/families.c), so no proxy has to agree. docs/internals/families.md has the safety
  * argument.
  *
  * A mover exists only on the leader. It also keeps the nodes' copy of the families current. Loop thread only.

@@ -5,7 +5,7 @@
  * issue other fencing tokens than its peers. A node therefore stops at the first command, and as soon as its state has
  * the setting. Once the setting is gone, no proxy reads the prefix's tables, so they are dropped.
  *
- * No I/O, and deterministic. See docs/decisions/0011-locks.md.
+ * No I/O, and deterministic. See docs/internals/metadata.md.
  */
 #pragma once
 

@@ -1,5 +1,5 @@
 /*
- * Moves the keys of an open window with MIGRATE, one batch at a time (decision 22). These steps run on the source:
+ * Moves the keys of an open window with MIGRATE, one batch at a time. These steps run on the source:
  *
  *   LOCK     Chooses the keys, locks them against clients, and lists them in the backup key as unsent.
  *   SEND     Copies them to the target, stores their values in the backup key, and deletes them.

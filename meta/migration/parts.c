@@ -1,6 +1,6 @@
 /*
  * STAGE, COPY, UNSTAGE and DISCARD, and LOCK and SEND for large keys. The source sends each part directly to the
- * target, and the leader passes only the acknowledgments. docs/decisions/0029-copy-in-parts.md describes the protocol,
+ * target, and the leader passes only the acknowledgments. docs/internals/migration.md describes the protocol,
  * and module/mover/slot_copies.c has the nodes' side.
  *
  * In each step, the source gets the target's latest acknowledgment and sends the next part (on_sent()). The target then

@@ -255,7 +255,7 @@ static void on_command_reply(void *ctx, const redisReply *reply) {
 }
 
 /*
- * Once the leader has lacked its authority, the step sends nothing more (decision 30). Otherwise:
+ * Once the leader has lacked its authority, the step sends nothing more. Otherwise:
  *
  *   1. The leader reads that a batch is unsent, and is paused before it repairs the target.
  *   2. Its successor moves that batch, so only the target has the keys.

@@ -1,7 +1,7 @@
 /*
  * Format levels define which records and snapshots a metadata node can read. Level 1 is the original format. A new
  * format gets a higher level and is written only after an operator has finalized the upgrade (raft/node_level.c).
- * Older formats always remain readable. See docs/decisions/0009-format-levels.md.
+ * Older formats always remain readable. See docs/internals/metadata.md.
  */
 #pragma once
 

@@ -105,7 +105,7 @@ static void print_raft(struct kw_api *api, struct kw_str *out) {
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         kw_str_printf(out, "%s:%llu\r\n", numbers[i].name, (ull)numbers[i].value);
     }
-    /* The rules are numbered as in docs/decisions/0007-libraft-guard.md. */
+    /* The rules are numbered as in docs/internals/metadata.md. */
     for (size_t i = 0; i < KW_ARRAY_LEN(stats.guard); i++) {
         kw_str_printf(out, "guard_rule_%zu:%llu\r\n", i + 1, (ull)stats.guard[i]);
     }

@@ -1,6 +1,6 @@
 /*
  * Enforces the key families. This is the only place that decides whether a request's names are current, and the filter
- * passes every request through it. docs/decisions/0013-families.md describes the protocol, and family_move.c copies the
+ * passes every request through it. docs/internals/families.md describes the protocol, and family_move.c copies the
  * keys. Most requests are judged by the keys that they name. A proxy puts a tag in front of the others:
  *
  *   KW.KNOWN:serial:digest command ...   a listing depends on all names, so the proxy must know the node's families

@@ -8,7 +8,7 @@
  * side that is hidden: the originals after a success, or the copies after a failure.
  *
  * Everything here is in memory. After a restart or a flush, or if a copy is damaged, the node replies with ERR, and the
- * leader starts over. docs/decisions/0013-families.md has the safety argument.
+ * leader starts over. docs/internals/families.md has the safety argument.
  *
  *   KW.MOVE SET serial step phase from to lines record   Stores the state, unless the node has a later one.
  *   KW.MOVE START serial step [node slots ...]           Names the primaries, each with a bitmap of its slots.

@@ -1,6 +1,6 @@
 /*
  * A bundle is a run of pipelined commands for one slot. Each member runs as a command of its own, but only if the node
- * has the entire slot and has rejected no earlier member. See docs/decisions/0001-order.md. Main thread only.
+ * has the entire slot and has rejected no earlier member. See docs/internals/requests.md. Main thread only.
  */
 #pragma once
 

@@ -1,5 +1,5 @@
 /*
- * The primary's lease (Gray and Cheriton, 1989), as a pure state machine. See docs/decisions/0010-failover.md.
+ * The primary's lease (Gray and Cheriton, 1989), as a pure state machine. See docs/internals/failover.md.
  *
  * The metadata leader tells a primary which replicas may replace it: its members. Ten times per second, each replica
  * reports its replication offset and echoes the last stamp that it got, which is a time on the primary's clock. The

@@ -1,6 +1,6 @@
 /*
  * Marks tell a proxy which writes of a lost connection are missing from this node's data. proxy/upstream/marks.h has
- * the proxy's side, and docs/decisions/0031-marks.md the design. Main thread only.
+ * the proxy's side, and docs/internals/durability.md the design. Main thread only.
  *
  * A proxy gives a connection a random ID, and sends a numbered mark before each batch of writes. The primary passes
  * the mark on to its replicas, in the same stream as the writes.

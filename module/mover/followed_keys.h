@@ -1,6 +1,6 @@
 /*
  * Copies large keys in parts while clients use them. A node runs one session at a time, for a slot migration or for a
- * change of the key families. See docs/decisions/0029-copy-in-parts.md.
+ * change of the key families. See docs/internals/migration.md.
  */
 #pragma once
 

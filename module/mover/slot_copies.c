@@ -1,7 +1,7 @@
 /*
  * Copies the keys of a migrating slot to hidden names on its target, while clients use them. The leader alternates SEND
  * on the source and APPLY on the target. If either node has lost its part of the session, SEND reports "lost", and the
- * copy starts over. See docs/decisions/0029-copy-in-parts.md.
+ * copy starts over. See docs/internals/migration.md.
  *
  * On the source (lua/scripts/migration/send_part.lua):
  *

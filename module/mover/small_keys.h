@@ -1,6 +1,6 @@
 /*
  * Copies the small keys of a crowded slot before it opens, so that the open slot only has to rename them. It is a part
- * of the session of slot_copies.c. See docs/decisions/0029-copy-in-parts.md.
+ * of the session of slot_copies.c. See docs/internals/migration.md.
  *
  * A copy is only a shortcut. If it is outdated or missing, its key stays on the source, and MIGRATE moves it later.
  * In the transfer, an entry without steps deletes its copy. Main thread only.

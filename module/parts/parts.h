@@ -1,6 +1,6 @@
 /*
  * Copies a value in parts: reads each part on one node, and applies it on another. Slot migrations, changes of the key
- * families and cross-slot commands all use this. See docs/decisions/0029-copy-in-parts.md.
+ * families and cross-slot commands all use this. See docs/internals/migration.md.
  *
  * A part is a sequence of steps, each an array of bulk strings. A step is a command without its key, or one of the
  * operations in apply.c. This code reaches the server only through `call`. Main thread only.

@@ -1,7 +1,7 @@
 /*
  * The subscribers behind the proxies. A worker subscribes to a channel or pattern once, so the server counts it as one
  * subscriber. The worker reports how many clients that subscription stands for, which is called its weight. A weight
- * belongs to its connection, and is neither saved nor replicated. See decision 4.
+ * belongs to its connection, and is neither saved nor replicated. See docs/internals/clients.md.
  *
  * A worker also reports the clients that it has subscribed on other nodes. Such a remote weight is stored like that of
  * one more subscription, with one more client, because the server does not count it.

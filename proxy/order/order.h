@@ -52,7 +52,7 @@
  * request does. The table in outcome.c says when a request is resent. Other code reports events and facts, but neither
  * parks a request nor holds a client's input: tests/tools/check_structure.py enforces that.
  *
- * docs/decisions/0001-order.md has the node's side of the protocol, and the rejected alternatives.
+ * docs/internals/requests.md has the node's side of the protocol, and the rejected alternatives.
  */
 #pragma once
 

@@ -1,6 +1,6 @@
 /*
  * Closes the subscribers that may have missed a message. A single server never skips one on an open connection, so
- * applications reload their state after a reconnect, and only then. docs/decisions/0004-pubsub.md lists the causes.
+ * applications reload their state after a reconnect, and only then. docs/internals/clients.md lists the causes.
  *
  * A gap is often found while the topics are being iterated, so nothing here frees a membership except the tick.
  */

@@ -1,6 +1,6 @@
 /*
  * The handover format: the messages between the old and the new process of a hot restart (base/net/channel.h). See
- * docs/decisions/0020-hot-restart.md. A message marked * carries a descriptor.
+ * docs/internals/clients.md. A message marked * carries a descriptor.
  *
  * The main threads share the control channel:
  *

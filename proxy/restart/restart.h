@@ -1,6 +1,6 @@
 /*
  * Hot restart, in the old process. SIGUSR2 or KEYWAY UPGRADE starts the installed binary and hands it the listening
- * sockets and the clients. See docs/decisions/0020-hot-restart.md. Main thread only.
+ * sockets and the clients. See docs/internals/clients.md. Main thread only.
  *
  *   IDLE -> STARTING -> MOVING -> COMMITTING -> COMMITTED -> RETIRED
  *     ^        |          |           |

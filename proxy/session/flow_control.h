@@ -1,7 +1,7 @@
 /*
  * Backpressure: decides when to read from a client, run its requests, and read the links that carry its replies. The
  * proxy stops reading from a client only while waiting for nodes. It never stops because the client is not reading,
- * which could deadlock. See docs/decisions/0002-slow-readers.md. Worker thread only.
+ * which could deadlock. See docs/internals/requests.md. Worker thread only.
  */
 #pragma once
 

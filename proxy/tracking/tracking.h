@@ -2,7 +2,7 @@
  * CLIENT TRACKING. A worker's tracking clients share a few links to each node, on which the node reports changes. The
  * worker knows which client has read which key, or wants which prefix, and passes each invalidation on. It may send a
  * client more invalidations than Redis would, but never fewer. If one may have been missed, because a link was lost or
- * a slot changed owner, it invalidates the client's entire cache. See docs/decisions/0005-tracking.md.
+ * a slot changed owner, it invalidates the client's entire cache. See docs/internals/clients.md.
  *
  * Worker thread only.
  */

@@ -1,7 +1,7 @@
 -- The start of the scripts that migrate a window of slots. meta/migration/migration.c has the overview. ARGV[1] is always
 -- the deadline.
 --
--- The source keeps two records of the batch in flight (see docs/decisions/0022-migrate-batch-locks.md):
+-- The source keeps two records of the batch in flight (see docs/internals/migration.md):
 --
 --   keyway:{TAG}batch    The lock hash, in each slot of the batch. The module rejects commands on the keys that are its fields.
 --   keyway:{TAG}backup   The backup key, a hash in the window's first slot.

@@ -1,4 +1,4 @@
--- On the source: sends the next part of a slot's large keys to the target. See docs/decisions/0029-copy-in-parts.md.
+-- On the source: sends the next part of a slot's large keys to the target. See docs/internals/migration.md.
 --
 -- The modes, in the order of their use:
 --

@@ -3,7 +3,7 @@
  * stored by the log entry that causes it, so it is neither lost nor repeated when the leader changes. Events hold
  * facts, not sentences, because every member must store the same bytes (meta/history/commands.c words them).
  *
- * Not thread-safe. See docs/decisions/0019-shard-ids-and-events.md.
+ * Not thread-safe. See docs/internals/metadata.md.
  */
 #pragma once
 

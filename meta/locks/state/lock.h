@@ -13,7 +13,7 @@
  *
  * An *attempt* is one transmission of an ACQUIRE by a client; a retry with the same request ID is another attempt. A
  * grant is *provisional* while only the attempt that created it can know of it. Every other request that reveals the
- * grant confirms it, and WITHDRAW undoes only provisional grants. See docs/decisions/0011-locks.md.
+ * grant confirms it, and WITHDRAW undoes only provisional grants. See docs/internals/metadata.md.
  *
  * No I/O, and deterministic.
  */

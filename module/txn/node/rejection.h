@@ -1,4 +1,4 @@
-/* Numbers the rejected commands, so that a proxy can keep a pipeline in order. See docs/decisions/0001-order.md. */
+/* Numbers the rejected commands, so that a proxy can keep a pipeline in order. See docs/internals/requests.md. */
 #pragma once
 
 #include <stddef.h>

@@ -2,7 +2,7 @@
  * Limits the backend connections of clients that block on the same keys of one slot. While connections are short, only
  * the oldest few of a worker are admitted to the node. The others sleep in the proxy, and each takes the place of one
  * that has finished. The module keeps the order across workers and proxies, and holds back the commands that could
- * remove a sleeper's element. See docs/decisions/0026-wait-queues.md.
+ * remove a sleeper's element. See docs/internals/requests.md.
  *
  * A sleeping request is parked. Call these functions on the worker's thread.
  */

@@ -1,6 +1,6 @@
 /*
  * Tells a script's own error from a node's rejection with the same text. Only the rejection may be retried, because the
- * script can have written. See docs/decisions/0024-script-pipeline.md. Worker thread only.
+ * script can have written. See docs/internals/scripts.md. Worker thread only.
  */
 #pragma once
 

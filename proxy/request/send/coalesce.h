@@ -1,7 +1,7 @@
 /*
  * Coalesces identical reads of hot keys: one request to the node serves all the clients that were waiting when it was
  * sent. No reply is stored, and no client joins a request that has been sent, so reads stay linearizable. See
- * docs/decisions/0023-coalesce-hot-reads.md. Worker thread only.
+ * docs/internals/requests.md. Worker thread only.
  *
  * A member is a client's request in the state KW_REQ_COALESCED. It is that client's only request, and is in neither
  * pipeline->order nor a link. Whenever something unusual happens, it leaves and is dispatched like any other request.

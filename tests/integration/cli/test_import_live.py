@@ -1,4 +1,4 @@
-"""keyway-cli import and export while clients write and servers fail. See docs/decisions/0028-import-replay.md.
+"""keyway-cli import and export while clients write and servers fail. See docs/internals/import.md.
 
 -s prints the figures of the leaderboard test. KEYWAY_TEST_MEMBERS sets the size of its slow version.
 """

@@ -1,4 +1,4 @@
-"""Changes of the key families, and keyway-cli export, while clients keep running. See docs/decisions/0013-families.md."""
+"""Changes of the key families, and keyway-cli export, while clients keep running. See docs/internals/families.md."""
 
 import contextlib
 import itertools

@@ -1,4 +1,4 @@
-"""Commands on a proxy that has missed a change of the key families. See docs/decisions/0013-families.md."""
+"""Commands on a proxy that has missed a change of the key families. See docs/internals/families.md."""
 
 import contextlib
 import pathlib
