@@ -133,7 +133,7 @@ class Side:
     def turn(self, request: list[Command], max_repeats: int) -> float:
         """Returns the CPU seconds of one request. That of a write includes the replicas' work."""
         before, began, repeats = self.system.cpu_seconds(), time.perf_counter(), 0
-        while repeats < max_repeats and time.perf_counter() - began < TURN_SECONDS:
+        while repeats == 0 or (repeats < max_repeats and time.perf_counter() - began < TURN_SECONDS):
             self.user.pipeline(request)
             repeats += 1
         after = self.system.cpu_seconds()
