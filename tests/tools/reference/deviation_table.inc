@@ -25,8 +25,8 @@ INTRO("This page lists how Keyway routes each command, and how it differs from a
       "`KEYWAY`, `LOCK`, `SESSION` and `FENCED`, see [Keyway commands](keyway-commands.md).")
 INTRO("The Routing column describes database 0:")
 INTRO("- **Key's shard:** the proxy forwards the command to the shard that owns the key's slot.\n"
-      "- **Keys' shard:** the same, and all keys must be in one slot unless you enable\n"
-      "  [cross-slot operations](../develop/cross-slot.md).\n"
+      "- **Keys' shard:** the same if all keys are in one slot. Otherwise, the command is a\n"
+      "  [cross-slot operation](../develop/cross-slot.md).\n"
       "- **Split by slot:** the proxy sends one command per slot and merges the replies.\n"
       "- **All shards:** the proxy sends the command to every primary and merges the replies.\n"
       "- **Any shard:** the proxy forwards the command to one primary.\n"
@@ -152,7 +152,7 @@ DEVIATION("mset", "With `consistency per-slot`, it is not atomic across slots: a
 /* ---- Blocking. */
 DEVIATION("blmove", "See BLPOP.")
 DEVIATION("blmpop", "See BLPOP.")
-DEVIATION("blpop", "Keeps waiting through a failover. If the backend connection fails just as the node replies, the client never receives that element.")
+DEVIATION("blpop", "Keeps waiting through a failover. Fails with `INDOUBT` if an element may have been lost with the backend connection.")
 DEVIATION("brpop", "See BLPOP.")
 DEVIATION("brpoplpush", "See BLPOP.")
 DEVIATION("bzmpop", "See BLPOP.")
