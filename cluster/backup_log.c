@@ -45,7 +45,7 @@ static const char *text_of(const json_t *record, const char *name, char out[TEXT
     return out;
 }
 
-static void warn(const json_t *record, int64_t now_ms, struct kw_str *out) {
+static enum kw_backup_log_state warn(const json_t *record, int64_t now_ms, struct kw_str *out) {
     char host[TEXT_SIZE], obstacle[TEXT_SIZE];
     struct kw_backup_log_ages ages = ages_of(record, now_ms);
     (void)text_of(record, "host", host);
@@ -73,13 +73,16 @@ static void warn(const json_t *record, int64_t now_ms, struct kw_str *out) {
                       "`keyway-cli backup list` shows them. The output of `keyway-cli backup follow` on host %s has "
                       "the cause.",
                       ages.gap_s, host);
+        return KW_BACKUP_LOG_HAD_GAP;
+    } else {
+        return KW_BACKUP_LOG_FINE;
     }
+    return KW_BACKUP_LOG_BEHIND;
 }
 
-bool kw_backup_log_warn(struct kw_arg record, int64_t now_ms, struct kw_str *out) {
-    size_t len = out->len;
+enum kw_backup_log_state kw_backup_log_warn(struct kw_arg record, int64_t now_ms, struct kw_str *out) {
     json_t *parsed = parse(record);
-    warn(parsed, now_ms, out);
+    enum kw_backup_log_state state = warn(parsed, now_ms, out);
     json_decref(parsed);
-    return out->len > len;
+    return state;
 }

@@ -34,5 +34,7 @@ struct kw_backup_log_ages {
 /* `record` is empty if the cluster has no log. */
 struct kw_backup_log_ages kw_backup_log_ages(struct kw_arg record, int64_t now_ms);
 
-/* Appends a warning, with its impact and its fix, if the log needs attention. Returns true if it has. */
-bool kw_backup_log_warn(struct kw_arg record, int64_t now_ms, struct kw_str *out);
+enum kw_backup_log_state { KW_BACKUP_LOG_FINE, KW_BACKUP_LOG_HAD_GAP, KW_BACKUP_LOG_BEHIND };
+
+/* Appends a warning, with its impact and its fix, unless the log is fine. */
+enum kw_backup_log_state kw_backup_log_warn(struct kw_arg record, int64_t now_ms, struct kw_str *out);

@@ -256,7 +256,16 @@ static struct stream *stream_of(struct search *search, const char *shard) {
     return &search->streams[search->stream_count++];
 }
 
-/* Continues at an offset at which a command starts. No later restore point has the writes after it. */
+/* Forgets the writes that a failover has lost, or the flush with which a node was emptied after it had left. */
+static void forget_found(struct stream *stream, int64_t from_offset, bool only_flushes) {
+    for (size_t i = json_array_size(stream->found); i-- > 0;) {
+        const json_t *entry = json_array_get(stream->found, i);
+        if (kw_segment_number(entry, "offset") < from_offset) continue;
+        if (!only_flushes || json_is_null(json_object_get(entry, "key"))) json_array_remove(stream->found, i);
+    }
+}
+
+/* Continues at an offset at which a command starts. */
 static void align(struct search *search, struct stream *stream, int64_t offset) {
     size_t kept = stream->is_in_multi ? stream->first_found : json_array_size(stream->found);
     while (json_array_size(stream->found) > kept) json_array_remove(stream->found, json_array_size(stream->found) - 1);
@@ -332,7 +341,13 @@ static bool visit(void *ctx, const struct kw_timeline *timeline, struct kw_segme
         /* A branch can start in the middle of a command, if the follower had not received all that was shared. */
         bool continues = kw_segment_is(head, "branch") && offset >= stream->offset + (int64_t)stream->unparsed.len;
         if (!continues) align(search, stream, offset);
-        if (!continues && kw_segment_is(head, "start")) print_found(search, stream, INT64_MAX, 0);
+        if (!continues && kw_segment_is(head, "branch")) forget_found(stream, offset, false);
+        if (kw_segment_is(head, "start")) print_found(search, stream, INT64_MAX, 0);
+    } else if (kw_segment_is(head, "drop")) {
+        struct stream *stream = stream_of(search, kw_segment_text(head, "shard"));
+        align(search, stream, 0);
+        forget_found(stream, 0, true);
+        print_found(search, stream, INT64_MAX, 0);
     }
     return true;
 }

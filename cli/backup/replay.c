@@ -157,6 +157,7 @@ static bool drain(const struct session *session) {
 }
 
 static bool send_bytes(const struct session *session, struct kw_arg bytes) {
+    KW_ASSERT(session->fd >= 0);
     for (size_t at = 0; at < bytes.len;) {
         ssize_t len = TEMP_FAILURE_RETRY(send(session->fd, bytes.data + at, bytes.len - at, MSG_NOSIGNAL));
         if (len < 0) return fail(session, "it has rejected the data, or has exited");

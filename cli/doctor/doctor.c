@@ -134,8 +134,10 @@ static void check_backup_log(struct kw_cli_doctor *doctor) {
         kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "families", KW_BACKUP_LOG_KEY, NULL);
     if (reply == NULL)
         kw_cli_format_line(&doctor->skipped, "The backup log, because the metadata service did not respond.");
-    if (kw_backup_log_warn(kw_arg_of(kw_redis_reply_string(reply)), (int64_t)(kw_clock_wall_us() / 1000), &text))
-        kw_cli_doctor_findings_add(doctor, KW_FAULT_BACKUP_LOG, text.data, NULL, NULL);
+    enum kw_backup_log_state state =
+        kw_backup_log_warn(kw_arg_of(kw_redis_reply_string(reply)), (int64_t)(kw_clock_wall_us() / 1000), &text);
+    enum kw_cli_fault fault = state == KW_BACKUP_LOG_BEHIND ? KW_FAULT_BACKUP_LOG : KW_FAULT_BACKUP_LOG_GAP;
+    if (state != KW_BACKUP_LOG_FINE) kw_cli_doctor_findings_add(doctor, fault, text.data, NULL, NULL);
     kw_str_deinit(&text);
 }
 

@@ -154,6 +154,9 @@ static const struct fault_texts {
                                 "If that host is lost, so are all backups. With Ansible, set 'keyway_backup_remote' to "
                                 "upload them. If you copy them "
                                 "yourself, run `keyway-cli backup record DIRECTORY` after each copy."},
+    [KW_FAULT_BACKUP_LOG_GAP] =
+        {"backup-log-gap", "", "",
+         "The follower takes a new base by itself. To bridge longer outages, raise 'repl-backlog-size'."},
     [KW_FAULT_CROSS_SLOT] =
         {"cross-slot", "", "",
          "An operation on several slots is many times slower than on one. Run `keyway-cli advice` to list all "

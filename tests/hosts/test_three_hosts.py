@@ -102,12 +102,14 @@ def scheduled_backups():
 
     local, remote, foreign = "/var/backups/keyway", "/srv/offsite", "scheduled-2001-01-01T000000Z"
     assert on_all("keyway-backup.timer", "ActiveState") == ["active", "inactive", "inactive"]
+    assert on_all("keyway-backup-log.service", "ActiveState") == ["active", "inactive", "inactive"]
+    wait_for(lambda: any(name.endswith(".seg") for name in listing(remote + "/log")), "the upload of the backup log")
     sudo(HOSTS[0], f"mkdir -p {remote}/{foreign} && touch {remote}/{foreign}/manifest.json")
     play(SITE, "--tags", "keyway_operations", "-e", "keyway_backup_schedule=*:*:0/5")
     wait_for(lambda: "Deleted the expired backup" in sudo(HOSTS[0], "journalctl -u keyway-backup"), "the timer to take three backups")
     sudo(HOSTS[0], "systemctl stop keyway-backup.timer && systemctl start keyway-backup")
     kept = listing(local)
-    assert len(kept) == 2 and listing(remote) == [foreign, *kept]
+    assert len(kept) == 2 and listing(remote) == ["log", foreign, *kept]
     sudo(HOSTS[0], f"keyway-cli backup verify {remote}/{kept[1]}")
 
     # A failed upload neither deletes an earlier one nor lets the local disk fill up.
@@ -115,7 +117,7 @@ def scheduled_backups():
     (begun,) = query("vector(time())")
     wait_for(lambda: query(f"vector(time()) > {begun + 5}"), "the last backup to age")
     sudo(HOSTS[0], "rm /etc/keyway-rclone.conf && ! systemctl start keyway-backup")
-    assert listing(local)[:-1] == kept[1:] and listing(remote) == [foreign, *kept]
+    assert listing(local)[:-1] == kept[1:] and listing(remote) == ["log", foreign, *kept]
     (failed,) = query("vector(time())")
     wait_for(lambda: query(f"min(timestamp({age})) > {failed}"), "the next scrape")
     assert query(f"max(timestamp({age}) - {age}) < {begun + 2}"), "a failed upload has reset the backup age"

@@ -541,6 +541,16 @@ class OtherOperations(LogTest):
             self.assertSuccess(self.go_back(point, "--replace", into=target))
             self.assertEqual(sum(map(int, target("MGET", *accounts))), BALANCE * len(accounts))
 
+    def test_removed_shard_appears_as_no_deletion(self):
+        self.source = Deployment(self.addCleanup, 2)
+        self.source("MSET", *(word for n in range(200) for word in (f"static:{n}", n)))
+        self.follow()
+        self.assertSuccess(self.cli("shard", "remove", 1, "--yes", meta=self.source.meta.addresses()))
+        point = self.moment()
+        self.stop_follower()
+        self.assertEqual(self.query("search", self.directory), [])
+        self.assertSuccess(self.go_back(point, "--match", "static:*", "--prefix", "old:"), "Restored 200 keys")
+
     def test_large_value_that_is_being_renamed(self):
         self.source, target = Deployment(self.addCleanup, 2), Deployment(self.addCleanup, 3)
         names = [self.key(shard, "board") for shard in (0, 1)]

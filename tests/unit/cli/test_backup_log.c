@@ -40,6 +40,7 @@ bool __wrap_kw_report_error(const char *fmt KW_UNUSED, ...) {
 static unsigned short generator[3];
 
 static int64_t below(int64_t limit) {
+    KW_ASSERT(limit > 0);
     return nrand48(generator) % limit;
 }
 

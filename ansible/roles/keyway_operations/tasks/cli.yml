@@ -20,3 +20,10 @@
     - name: Report the error that no_log hid
       ansible.builtin.fail:
         msg: "Cannot write /etc/keyway/cli.conf: {{ keyway_hidden_error }}"
+
+# The follower reads its login only when it starts.
+- name: Restart the backup log, if it runs on this host # noqa: no-handler
+  ansible.builtin.command: # noqa: command-instead-of-module
+    cmd: systemctl try-restart keyway-backup-log.service
+    removes: /etc/systemd/system/keyway-backup-log.service
+  when: keyway_operations_cli_conf is changed

@@ -5,11 +5,10 @@
     mode: "0644"
   register: keyway_operations_log_unit
 
-# The follower reads its login only when it starts.
 - name: Start the backup log
   ansible.builtin.systemd:
     name: keyway-backup-log.service
     daemon_reload: true
     enabled: true
-    state: "{{ 'restarted' if keyway_operations_log_unit is changed or keyway_operations_cli_conf is changed else 'started' }}"
+    state: "{{ 'restarted' if keyway_operations_log_unit is changed else 'started' }}"
   ignore_errors: "{{ ansible_check_mode }}"
