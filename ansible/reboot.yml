@@ -1,5 +1,5 @@
 # Drains, patches and reboots one host at a time. The playbook stops if the cluster is unhealthy, or cannot do without the
-# next host. See docs/operate/reboot.md.
+# next host. See docs/operate/maintenance.md.
 #
 #   -e patch=no    Reboot without upgrading any package.
 #   -e force=yes   Reboot even if that causes an outage, as for a shard without a replica.

@@ -303,7 +303,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "keyway-cli ops cancel"},
 
     {"host", "Take a host out of service, and put it back",
-     .description = "Prepares a host for maintenance. See docs/operate/reboot.md."},
+     .description = "Prepares a host for maintenance. See docs/operate/maintenance.md."},
 
     {"host drain", "Move primaries, leadership and clients off a host",
      .usage = "[HOST] [--force] [--shutdown] [--timeout S] [options]",
@@ -328,7 +328,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "keyway-cli host resume 10.0.0.12"},
 
     {"proxy", "List, drain, upgrade and remove proxies",
-     .description = "Manages the proxies (keyway-proxy). See docs/operate/drain.md."},
+     .description = "Manages the proxies (keyway-proxy). See docs/operate/restart.md."},
 
     {"proxy list", "List the registered proxies", .usage = "[--json] [options]",
      .description = "Shows the address, state, version and ID of each proxy that is registered with the metadata "
@@ -358,7 +358,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {"proxy upgrade", "Restart a proxy without disconnecting its clients", .usage = "HOST:PORT [options]",
      .description = "Runs a hot restart. The proxy starts the binary that is installed on its host, and hands it "
                     "the ports and the client connections. TLS connections are drained instead. If the new process "
-                    "fails, the old one keeps serving. See docs/operate/hot-restart.md.",
+                    "fails, the old one keeps serving. See docs/operate/restart.md.",
      .examples = "# Switch to a newly installed version, or apply a changed configuration\n"
                  "keyway-cli proxy upgrade 10.0.0.14:7379",
      .exit_codes = "0    The new process has taken over\n"

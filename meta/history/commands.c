@@ -20,7 +20,7 @@ enum { DEFAULT_COUNT = 100, SAME_LOSS_MS = 15 * 60 * 1000, ADDRESS_MAX = (KW_EVE
 enum { SAME_FLUSH_MS = 60 * 1000, SAME_FLUSH_SCRIPT_MS = 60 * 60 * 1000 };
 enum { SAME_FLUSHES_PER_DAY = 24, DAY_MS = 24 * 60 * 60 * 1000 };
 
-/* ---- names and messages, which docs/operate/events.md lists */
+/* ---- names and messages, which docs/operate/monitoring.md lists */
 
 /*
  * In a message, %n is the shard, %s, %b and %a are the texts `subject`, `before` and `after`, and %0 to %2 are the

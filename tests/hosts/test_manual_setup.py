@@ -1,6 +1,6 @@
 """
 Follows the manual procedures in the docs on real systemd hosts (hosts.py): docs/deploy/systemd.md, the virtual IP in
-docs/deploy/load-balancing.md, the hot restart in docs/operate/hot-restart.md, and docs/operate/backup.md.
+docs/deploy/load-balancing.md, the hot restart in docs/operate/restart.md, and docs/operate/backup.md.
 
 The first line of a code block is either "# Run on HOSTS" or "# /PATH on HOSTS". The tests change only what the pages
 tell the reader to change. The one exception is `sysctl`, because the hosts share this machine's kernel.

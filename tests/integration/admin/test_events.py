@@ -348,5 +348,5 @@ class Service(EventsTest):
     def test_every_event_type_is_documented(self):
         with open(os.path.join(harness.REPO, "meta/history/commands.c")) as f:
             types = set(re.findall(r'\[KW_EVENT_\w+\] =\s+{"([a-z-]+)"', f.read()))
-        table = docs.read("operate/events.md").partition("## Event types")[2]
+        table = docs.read("operate/monitoring.md").partition("## Event types")[2]
         self.assertEqual({name for row in re.findall(r"^\| (`.*?) \|", table, re.M) for name in re.findall(r"`(.*?)`", row)}, types)

@@ -18,7 +18,7 @@ def defaults(program):
 
 
 def test_names_and_defaults():
-    rows = re.findall(r"^\| `(\S+)` \| (.+?) \| (.+?) \|", docs.read(docs.REPO / "docs/deploy/settings.md"), re.M)
+    rows = re.findall(r"^\| `(\S+)` \| (.+?) \| (.+?) \|", docs.read(docs.REPO / "docs/deploy/checklist.md"), re.M)
     assert len({name for name, _, _ in rows}) == 16
     for name, programs, default in rows:
         for program in PROGRAMS[programs]:
