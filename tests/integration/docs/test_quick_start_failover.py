@@ -1,6 +1,7 @@
-"""Runs the failover steps of the quick start against a local cluster."""
+"""Runs the failover and the restore of the quick start against a local cluster."""
 
 import json
+import os
 import shlex
 import subprocess
 
@@ -43,3 +44,18 @@ def test_reads_continue_when_the_primary_is_killed(request):
 
     start()
     wait_until(lambda: old_primary in first_shard()["replicas"], what="the old primary to rejoin as a replica")
+
+
+def test_the_backup_brings_the_keys_back(request, tmp_path):
+    cluster = LocalCluster()
+    request.addfinalizer(cluster.close)
+    started = cluster.up()
+    assert started.returncode == 0, started.stdout
+    with cluster.client() as client:
+        client.ok("SET", "user:3", "bob")
+
+    (tmp_path / ".keyway").symlink_to(cluster.dir)
+    (block,) = docs.blocks(PAGE, "sh", "Back up and restore")
+    script = block.text.replace("7379", str(cluster.port)).replace("keyway-cli", os.path.abspath(bin_path("keyway-cli")))
+    done = subprocess.run(["sh", "-ec", script], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0 and done.stdout.endswith("\nbob\n"), done.stdout + done.stderr
