@@ -141,7 +141,7 @@ def test_playbook_stops_before_it_changes_anything():
         has_passed, output = check_with_ansible(meta, "# move-together-for 0\n")
         assert has_passed, output
 
-        has_passed, output = check_with_ansible(meta, "secret password1\n", keyway_meta_settings={"move-together-for": 0, "mset-atomic": "yes", "Secret-Also": "password2"})
+        has_passed, output = check_with_ansible(meta, "secret password1\ncross-slot-max-hops 5\n", keyway_meta_settings={"move-together-for": 0, "mset-atomic": "yes", "Secret-Also": "password2"})
         assert not has_passed and not re.search("password[12]", output), output
         for name in REPLACEMENTS:
             assert_names_replacement(output, name)

@@ -12,7 +12,7 @@
         cluster is not attached.
       secret: Use 'meta-secret' instead.
       secret-also: Use 'meta-secret-also' instead.
-    # The values can be passwords, so only the names may reach a message.
+    # The values can be passwords, so no message may depend on these settings.
     keyway_cluster_inventory_names: "{{ (keyway_proxy_settings | default({}) | list + keyway_meta_settings | default({}) | list) | map('lower') | list }}"
   block:
     - name: Find the files and units that have a removed setting
@@ -25,12 +25,11 @@
     - name: Check that no removed setting is configured
       vars:
         keyway_cluster_removed_places: >-
-          {{ keyway_cluster_removed_search.stdout_lines | select('match', item.key ~ ' ') | map('regex_replace', '^[^ ]+ ', '') | list
-          + (['the inventory'] if item.key in keyway_cluster_inventory_names else []) }}
+          {{ keyway_cluster_removed_search.stdout_lines | select('match', item.key ~ ' ') | map('regex_replace', '^[^ ]+ ', '') | list }}
       ansible.builtin.assert:
-        that: keyway_cluster_removed_places | length == 0
+        that: keyway_cluster_removed_places | length == 0 and item.key not in keyway_cluster_inventory_names
         fail_msg: >-
-          The new version has no setting '{{ item.key }}', but it is set in {{ keyway_cluster_removed_places | join(' and ') }}.
+          The new version has no setting '{{ item.key }}', but it is set in {{ keyway_cluster_removed_places | join(' and ') or 'the inventory' }}.
           Nothing was upgraded. Remove it, and run the playbook again. {{ item.value }}
         quiet: true
       loop: "{{ keyway_cluster_removed | dict2items }}"
