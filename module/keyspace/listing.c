@@ -9,6 +9,7 @@
 #include "base/database_selector.h"
 #include "base/database_tags.h"
 #include "base/glob.h"
+#include "module/keyspace/slot_cursor.h"
 #include "module/lease/fence.h"
 #include "module/lib/builder.h"
 #include "module/lib/key.h"
@@ -27,12 +28,8 @@ enum { EXACT_EXPIRY_KEYS = 1000, EXPIRY_SAMPLE_KEYS = 128, EXPIRY_SAMPLE_MS = 10
 /*
  * The lowest bit of a cursor is set if the rest is a position in the index: a group, and a cursor of its set.
  * Otherwise, the rest is the server's cursor, which only this process understands.
- *
- * The proxy notices a change of the process, except for a database in one slot. Those cursors therefore also have a
- * number for the process, or 0 for the index, and a mark that keeps a client from passing one by chance.
  */
-enum { GROUP_BITS = 5, PROCESS_SHIFT = 40, PROCESS_COUNT = 1 << 12 };
-static constexpr uint64_t SLOT_CURSOR_MARK = UINT64_C(1) << 52;
+enum { GROUP_BITS = 5 };
 
 static struct {
     bool (*is_hidden)(struct kw_text name);
@@ -54,7 +51,7 @@ void kw_listing_init(bool (*is_hidden)(struct kw_text name), long long (*count_h
     families.is_hidden = is_hidden;
     families.count_hidden = count_hidden;
     rm.GetRandomBytes((unsigned char *)&process_number, sizeof(process_number));
-    process_number = 1 + process_number % (PROCESS_COUNT - 1);
+    process_number = 1 + process_number % (KW_SLOT_CURSOR_PROCESSES - 1);
 }
 
 /* ---- Selectors */
@@ -298,14 +295,9 @@ static const char *parse_scan_options(struct query *q, rm_string **options, int 
     return NULL;
 }
 
-static uint64_t slot_cursor_prefix(uint64_t cursor) {
-    return SLOT_CURSOR_MARK | (cursor & 1 ? 0 : process_number << PROCESS_SHIFT);
-}
-
-/* Removes that prefix. The scan starts over at the cursor of another process. */
-static uint64_t open_slot_cursor(uint64_t cursor) {
-    uint64_t inner = cursor ^ slot_cursor_prefix(cursor);
-    return inner >> PROCESS_SHIFT ? 0 : inner;
+/* A position in the index is valid for every process, which is number 0. */
+static uint64_t process_of(uint64_t cursor) {
+    return cursor & 1 ? 0 : process_number;
 }
 
 /* Some servers reject an unknown type. */
@@ -350,9 +342,9 @@ int kw_listing_scan_command(rm_context *context, rm_string **argv, int argc) {
     if (invalid) return rm.ReplyWithError(context, invalid);
 
     bool has_one_slot = is_slot_group(first_group(&q));
-    if (has_one_slot) cursor = open_slot_cursor(cursor);
+    if (has_one_slot) cursor = kw_slot_cursor_unwrap(cursor, process_of(cursor));
     struct kw_text error = scan(&q, &cursor, (size_t)count);
-    if (has_one_slot && cursor) cursor |= slot_cursor_prefix(cursor);
+    if (has_one_slot) cursor = kw_slot_cursor_wrap(cursor, process_of(cursor));
     if (error.data) {
         rm.ReplyWithError(context, error.data);
     } else {
