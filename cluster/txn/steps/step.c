@@ -187,6 +187,16 @@ static bool may_need_draft(const struct kw_txn *txn, const struct kw_txn_key *ke
     return kw_txn_draft_count(txn) < KW_TXN_MAX_DRAFTS && !kw_txn_state_find_draft(txn, key);
 }
 
+/* Returns true if a draft has yet to be adopted, and none has been given up. */
+static bool has_drafts(const struct kw_txn *txn) {
+    bool is_waiting = false;
+    for (const struct kw_txn_draft *draft = txn->drafts; draft; draft = draft->next) {
+        if (!draft->has_caught_up) return false;
+        is_waiting |= !draft->has_ended;
+    }
+    return is_waiting;
+}
+
 /* Adds the program's keys on the step's shard. */
 static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header, bool adds_slots) {
     for (size_t i = 0; i < txn->program.key_count; i++) {
@@ -381,6 +391,7 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     header.prefetch_prefix = (struct kw_arg){txn->program.prefetch_prefix.data, txn->program.prefetch_prefix.len};
     set_flag(&header, "can_lock", txn->attempt.can_lock);
     set_flag(&header, "has_undeclared", txn->program.has_undeclared);
+    set_flag(&header, "has_drafts", has_drafts(txn));
     set_flag(&header, "is_current", txn->program.needs_hops);
     set_flag(&header, "no_prefetching", !kw_shortcuts_allow(KW_SHORTCUT_PREFETCHING) || uses_runner(txn));
     set_flag(&header, "no_deferring", !kw_shortcuts_allow(KW_SHORTCUT_DEFERRED_WRITES));

@@ -61,7 +61,7 @@ struct kw_text kw_large_value_await(struct kw_hop *h, struct kw_text source, lon
         return TEXT("-ERR The script has read too much data to copy a large value to another slot\r\n");
     /* A copy that fills the node would make it reject the writes of all clients, or evict their keys. */
     bool may_give_up = !s->written_keys && !cursor.len;
-    if (may_give_up && !s->server->has_room(bytes)) return NO_ROOM;
+    if (may_give_up && !s->flags.has_drafts && !s->server->has_room(bytes)) return NO_ROOM;
     h->large.source = kw_arena_copy(&s->arena, source);
     h->large.copy = copy;
     kw_journal_suspend(h, kw_hop_key_get(h, neighbor));

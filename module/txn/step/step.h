@@ -54,6 +54,7 @@
     X(checks_waiters)   /* the header has `queues` */                                                                  \
     X(expects_missing)  /* the header has `missing` */                                                                 \
     X(may_draft)        /* the header has `sources`, after their size limit */                                         \
+    X(has_drafts)       /* its large values already take up their room next to their destinations */                   \
     X(is_current)       /* no node has the module of 0.2.0, which could not replay some calls */                       \
     X(no_prefetching)   /* for a long script, and for tests: see cluster/txn/shortcuts.h */                            \
     X(no_deferring)     /* for tests */                                                                                \

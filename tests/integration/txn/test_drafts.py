@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import random
 import threading
 import time
 
@@ -144,6 +145,18 @@ class Drafts(AttachedTest):
         scans = self.scans()
         self.assertEqual((self.c("RENAMENX", "a", "b"), self.c("COPY", "a", "b")), (0, 0))
         self.assertEqual(self.scans(), scans)
+
+    @pytest.mark.core
+    def test_the_destination_needs_room_for_one_copy(self):
+        size = 16 << 20
+        for command, destination in (("RENAME", "b"), ("COPY", "d")):
+            self.c.pipeline([("FLUSHALL", "SYNC"), *[("RPUSH", "a", random.Random(n).randbytes(size // 256)) for n in range(256)]])
+            node = self.cluster.owner(slot_of(destination))
+            self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0)
+            node("CONFIG", "SET", "repl-backlog-size", "1mb")  # a growing backlog would take the room
+            node("CONFIG", "SET", "maxmemory", int(node.info("memory")["used_memory"]) + size * 7 // 4)
+            self.assertIn(self.c(command, "a", destination), (b"OK", 1))
+            self.assertEqual(self.c("LLEN", destination), 256)
 
     def test_the_source_is_replaced(self):
         for replace in ("DEL a", "SDIFFSTORE a a", "SPOP a 100", "FLUSHALL"):
