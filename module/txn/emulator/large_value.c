@@ -176,10 +176,20 @@ static bool creates_copy(struct kw_text steps) {
     return steps.len > 0 && !kw_text_contains(steps, "HPEXPIREAT");
 }
 
+/*
+ * Some changes, such as a removal from the middle of a sorted set, show only when an adopted draft turns out to differ.
+ * The copy then starts over, and cannot differ again, because its source is locked.
+ */
 static void advance(struct kw_step *s, struct kw_large_copy *copy, struct kw_text steps, struct kw_text next) {
-    struct kw_text error = kw_large_value_apply(s, copy->name, steps);
-    copy->cursor = error.len ? error : next;
-    copy->must_exist |= creates_copy(steps);
+    struct kw_text error = kw_large_value_apply(s, copy->name, steps), cursor = copy->cursor, reason = error;
+    if (error.len && kw_text_skip(&cursor, KW_DRAFT_CURSOR) && !kw_text_skip(&reason, "-OOM")) {
+        kw_step_remove(s, copy->name);
+        copy->cursor = TEXT("");
+        copy->must_exist = false;
+    } else {
+        copy->cursor = error.len ? error : next;
+        copy->must_exist |= creates_copy(steps);
+    }
     kw_large_value_save_copy(s, copy);
 }
 

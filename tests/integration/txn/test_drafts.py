@@ -182,6 +182,17 @@ class Drafts(AttachedTest):
         self.assertEqual((replies[-1], self.c("SCARD", "c")), ([1, 1, 1, 1, b"OK"], SIZE))
         self.assert_renamed((MEMBERS | {b"new"}) - {b"m7", b"m8"})
 
+    @pytest.mark.core
+    def test_a_last_change_that_leaves_the_draft_different(self):
+        """A removal from the middle names no member, so only the draft's length reveals it."""
+        for destination in "bd":
+            self.c.pipeline([("FLUSHALL",), *large_keys.SortedSet("a", SIZE).fill()])
+            members = self.c("ZRANGE", "a", 0, -1)
+            replies = self.c.pipeline([to_argv(step) for step in multi("ZREMRANGEBYRANK a 100 101", f"RENAME a {destination}")])
+            self.assertEqual(replies[-1], [2, b"OK"])
+            self.assertTrue(self.c("ZRANGE", destination, 0, -1) == members[:100] + members[102:])
+            self.assertEqual((self.c("EXISTS", "a"), self.hidden_keys("large")), (0, []))
+
     def test_watched_keys(self):
         self.fill()
         self.c.ok("WATCH", "a")
