@@ -18,6 +18,7 @@
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/namespace.h"
+#include "lua/library/library.h"
 
 enum { TAG_END = sizeof("keyway:{@@@@}") - 1, NAME_SHOWN_BYTES = 200 };
 enum { LOOK_BACK_MS = 10 * 60 * 1000 }; /* before --since, for the transactions that had already started */
@@ -42,7 +43,6 @@ static const struct key_rule {
     {"XGROUP", 2, 2, 1, false},
     {.name = "FLUSHALL"},
     {.name = "FLUSHDB"},
-    {.name = "FUNCTION"},
     {"PING", .is_hidden = true},
     {"REPLCONF", .is_hidden = true},
     {"SELECT", .is_hidden = true},
@@ -176,6 +176,7 @@ static void note_internal_key(struct search *search, struct stream *stream, stru
 static void add_entry(const struct search *search, struct stream *stream, const struct kw_arg *key, int database) {
     struct kw_str shown = {0};
     if (key != NULL) kw_cli_naming_shorten(&shown, key->data, key->len, NAME_SHOWN_BYTES);
+    if (key != NULL && key->len == 0) kw_str_append_text(&shown, "\"\"");
     if (database > 0) kw_str_printf(&shown, " (database %d)", database);
     struct kw_str command = {0};
     kw_str_append(&command, search->argv[0].data, search->argv[0].len);
@@ -207,12 +208,49 @@ static void match_key(struct search *search, struct stream *stream, struct kw_ar
         add_entry(search, stream, &name, database);
 }
 
+/* SORT and GEORADIUS write only to the key of their last STORE option, which starts at `first` or later. */
+static struct key_rule store_rule(const struct kw_arg *argv, size_t argc, size_t first) {
+    struct key_rule rule = {.is_hidden = true};
+    for (size_t i = first; i + 1 < argc; i++) {
+        if (kw_arg_is(&argv[i], "store") || kw_arg_is(&argv[i], "storedist")) {
+            i++;
+            rule = (struct key_rule){.first = (int)i, .last = (int)i, .step = 1};
+        } else if (kw_arg_is(&argv[i], "by") || kw_arg_is(&argv[i], "get")) {
+            i++; /* a pattern can be any word */
+        }
+    }
+    return rule;
+}
+
+/* Keyway stores its own state in libraries, with FUNCTION LOAD [REPLACE] CODE and FUNCTION DELETE NAME. */
+static bool changes_internal_library(const struct kw_arg *argv, size_t argc) {
+    static const char header[] = "#!lua name=";
+    struct kw_arg name = argv[argc - 1];
+    if (kw_starts_with(name.data, name.len, header)) {
+        struct kw_arg rest = {name.data + strlen(header), name.len - strlen(header)};
+        name = kw_arg_cut(&rest, '\n');
+    }
+    return name.len <= NAME_SHOWN_BYTES && kw_library_is_internal(KW_CLI_TEXT("%.*s", (int)name.len, name.data));
+}
+
+static struct key_rule rule_of(const struct kw_arg *argv, size_t argc) {
+    if (kw_arg_is(&argv[0], "sort")) return store_rule(argv, argc, 2);
+    if (kw_arg_is(&argv[0], "georadius")) return store_rule(argv, argc, 6);
+    if (kw_arg_is(&argv[0], "georadiusbymember")) return store_rule(argv, argc, 5);
+    if (kw_arg_is(&argv[0], "function")) return (struct key_rule){.is_hidden = changes_internal_library(argv, argc)};
+    if (kw_arg_is(&argv[0], "msetex") && argc > 1) {
+        uint64_t count = kw_arg_digits(argv[1].data, argv[1].data + argv[1].len);
+        return (struct key_rule){.first = 2, .last = count < argc / 2 ? 2 * (int)count : -1, .step = 2};
+    }
+    for (size_t i = 0; i < KW_ARRAY_LEN(key_rules); i++)
+        if (kw_arg_is(&argv[0], key_rules[i].name)) return key_rules[i];
+    return (struct key_rule){.first = 1, .last = 1, .step = 1};
+}
+
 static void read_write(struct search *search, struct stream *stream, size_t argc) {
     const struct kw_log_search_options *options = search->options;
     const struct kw_arg *argv = search->argv;
-    struct key_rule rule = {.first = 1, .last = 1, .step = 1};
-    for (size_t i = 0; i < KW_ARRAY_LEN(key_rules); i++)
-        if (kw_arg_is(&argv[0], key_rules[i].name)) rule = key_rules[i];
+    struct key_rule rule = rule_of(argv, argc);
     if (rule.is_hidden) return;
     bool is_wanted =
         search->point_ms <= options->until_ms && (options->command == NULL || kw_arg_is(&argv[0], options->command));
@@ -369,7 +407,10 @@ bool kw_log_search_run(struct kw_timeline *timeline, const struct kw_log_search_
     if (options->json && (good || search.printed > 0))
         (void)puts(search.printed == 0 ? "[]" : "]");
     else if (good && search.printed == 0)
-        (void)puts("No write in the log matches.");
+        (void)puts(options->command == NULL
+                       ? "No write in the log matches."
+                       : "No write in the log matches. Try without --command, because the log has the effects of "
+                         "commands. For example, DEL and FLUSHDB can appear as UNLINK, and EXPIRE as PEXPIREAT.");
     if (good && timeline->problem_count > 0)
         good = kw_report_error("The search is incomplete, because the file %s. Run `keyway-cli backup verify`.",
                                json_string_value(json_array_get(timeline->problems, 0)));
