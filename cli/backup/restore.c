@@ -491,6 +491,8 @@ static bool has_settled(struct kw_backup_shards *shards, void *ctx) {
 
 /* The restored backup is the cluster's last one, unless the cluster has taken a later one. */
 static bool record_backup_time(struct kw_cli_context *cli, const struct kw_archive *archive) {
+    /* A restore point is no backup. Its time would silence the alert about backups that are failing. */
+    if (request.restored_to != NULL) return true;
     const char *last = kw_backup_record_read(cli, "families", KW_BACKUP_TIME_KEY);
     if (last == NULL) return false;
     uint64_t taken_s = kw_archive_created_s(archive);

@@ -186,6 +186,32 @@ class Undo(LogTest):
 
     @pytest.mark.core
     @pytest.mark.long
+    def test_search_shows_the_written_key_and_no_internal_library(self):
+        self.source("RPUSH", "{a}list", 2, 1)
+        self.source("GEOADD", "{a}places", 13, 38, "store")
+        self.follow()
+        self.source("SORT", "{a}list", "STORE", "{a}sorted")
+        self.source("GEORADIUS", "{a}places", 13, 38, 5, "km", "STORE", "{a}near")
+        self.source("GEORADIUSBYMEMBER", "{a}places", "store", 5, "km", "STOREDIST", "{a}distances")
+        expected = {"{a}sorted", "{a}near", "{a}distances"}
+        with self.source.primaries[0].client() as client:  # only newer servers have MSETEX
+            names = ["{%s}%d" % (self.key(0, "tag"), n) for n in range(2)]
+            if client("MSETEX", 2, names[0], "x", names[1], "y", "EX", 3600) in (1, b"OK"):
+                expected.update(names)
+        self.source("KEYWAY", "FAMILY", "SET", "orders", "order:{*}:*")
+        self.source("ACL", "SETUSER", "searcher", "off")
+        self.stop_follower()
+        self.assertEqual({entry["key"] for entry in self.query("search", self.directory)}, expected)
+        self.assertSuccess(self.read("search", self.directory, "--command", "FLUSHDB"), "Try without --command")
+
+        self.follow()
+        self.source("FUNCTION", "LOAD", "#!lua name=mine\nredis.register_function('mine', function() return 1 end)")
+        self.source("FUNCTION", "DELETE", "mine")
+        self.stop_follower()
+        self.assertEqual(len(self.query("search", self.directory, "--command", "FUNCTION")), 2 * len(self.source.primaries))
+
+    @pytest.mark.core
+    @pytest.mark.long
     def test_damage_and_missing_times_are_refused(self):
         first = self.follow()
         self.stop_follower()
@@ -283,6 +309,7 @@ class WholeCluster(LogTest):
         self.assertEqual((target("FCALL", "greet", 0), target("GET", "cart:7:total")), (b"hello", b"12"))
         wait_until(lambda: target("AUTH", "shop", "secret"), what="the user")
         wait_until(lambda: target("CONFIG", "GET", "slowlog-max-len")[1] == b"777", what="the setting")
+        self.assertIsNone(target.keyway("GET", "families", "backup-time"), "No backup was ever taken.")
 
     def test_failover_crash_and_migration_keep_the_order(self):
         self.source, target = Deployment(self.addCleanup, 2, 1), Deployment(self.addCleanup, 1)
@@ -567,6 +594,34 @@ class OtherOperations(LogTest):
         for point in points:
             self.assertSuccess(self.go_back(point, "--replace", into=target))
             self.assertEqual(sorted(target("ZCARD", name) for name in names), [0, 60000])
+
+    def test_parked_transaction_needs_force(self):
+        """Each restore first waits for a minute, so the two run together."""
+        self.source, target = Deployment(self.addCleanup, 2, config={"appendfsync": "always"}), Deployment(self.addCleanup, 1)
+        keys, node = [self.key(shard, "parked") for shard in (0, 1)], self.source.primaries[1]
+        script = """redis.call('INCR', KEYS[1])
+        if redis.call('INCR', KEYS[2]) == 1 then
+            redis.log(redis.LOG_WARNING, 'the endless step')
+            for i = 1, 2e10 do end
+        end"""
+        self.source("SET", "other", 1)
+        with self.source.proxy.client() as client:
+            client.send(b"".join(harness.encode(*command) for command in (("MULTI",), ("EVAL", script, 2, *keys), ("EXEC",))))
+            for runs in (1, 2):
+                wait_until(lambda runs=runs: Path(node.log_path).read_text().count("the endless step") == runs, 60, "the step to run")
+                node.kill()
+                node.spawn()
+            wait_until(lambda: '"parked"' in self.cli("transactions", "list", "--json", meta=self.source.meta.addresses()).stdout, 60, "parking")
+        point = self.follow()
+        self.stop_follower()
+
+        def refuse():
+            self.assertExit(self.go_back(point, "--match", "other", "--prefix", "old:"), FAILED, "was parked", "No changes were made")
+
+        refusal = harness.Worker(refuse)
+        self.assertSuccess(self.go_back(point, "--force", into=target), "Only a part of it is restored")
+        refusal.finish()
+        self.assertEqual(target("MGET", *keys, "other"), [b"1", None, b"1"])
 
     def test_atomic_migration_is_a_gap(self):
         if not harness.has_atomic_migration():
