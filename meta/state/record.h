@@ -62,8 +62,9 @@ enum { KW_REQUEST_ID_SIZE = 16 };
 
 struct kw_meta_record {
     enum kw_meta_record_type type;
-    [[gnu::nonstring]] unsigned char request_id[KW_REQUEST_ID_SIZE]; /* idempotency key; all zeros for none */
-    unsigned table;                               /* enum kw_meta_table; PUT, DELETE */
+    /* The idempotency key, or all zeros for none */
+    [[gnu::nonstring]] unsigned char request_id[KW_REQUEST_ID_SIZE];
+    unsigned table; /* enum kw_meta_table; PUT, DELETE */
     uint64_t expect;
     const void *key; /* borrowed */
     size_t key_len;
