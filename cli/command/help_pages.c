@@ -664,7 +664,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "keyway-cli backup /var/backups/keyway/monday --meta 10.0.0.1:7380"},
 
     {"backup follow", "Keep a log of all writes, with a restore point every second",
-     .usage = "DIRECTORY [--remote REMOTE] [--keep DURATION] [options]",
+     .usage = "DIRECTORY [--remote REMOTE | --upload COMMAND]\n"
+              "  [--keep DURATION] [--base-every DURATION] [options]",
      .description =
          "Saves a snapshot of each shard, and then its replication stream, until it is stopped. It never "
          "pauses or confirms a write. `keyway-cli restore --until` can then bring back any second.\n\n"
@@ -686,13 +687,14 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "keyway-cli backup list s3:backups/nightly"},
 
     {"backup search", "Find writes in a log, and the time to go back to",
-     .usage = "DIRECTORY [--match PATTERN] [--command NAME] [--since TIME] [options]",
+     .usage = "DIRECTORY [--match PATTERN] [--command NAME]\n"
+              "  [--since TIME] [--until TIME] [options]",
      .description =
          "Shows each write with the restore points before and after it. Pass the first to `keyway-cli restore "
          "--until`. The log has the effects of commands, so a script appears as its writes, and an expired "
          "key as DEL or UNLINK. DIRECTORY can be an rclone remote. It does not connect to a cluster.",
      .examples = "# Find out when the carts were deleted\n"
-                 "keyway-cli backup search /var/backups/keyway-log --match 'cart:*' --command DEL"},
+                 "keyway-cli backup search s3:backups/log --match 'cart:*' --command DEL"},
 
     {"backup verify", "Check that a backup or a log is complete and intact", .usage = "DIRECTORY [options]",
      .description =
@@ -707,7 +709,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "keyway-cli backup record /var/backups/keyway/monday"},
 
     {"restore", "Load a backup, or some of its keys, into a running cluster",
-     .usage = "DIRECTORY [--until TIME] [--match PATTERN] [--replace] [options]",
+     .usage = "DIRECTORY [--until TIME] [--match PATTERN] [--replace]\n"
+              "  [options]",
      .description =
          "Verifies the backup, then restores its keys, functions, users, key families and settings. The "
          "cluster can have any number of shards. Fencing tokens continue above all earlier ones.\n\n"
@@ -715,15 +718,14 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
          "restore --abandon` to serve the incomplete data.\n\n"
          "With --match, restores only the matching keys, and your applications can keep running. Each key appears "
          "atomically, and existing keys are skipped. The pattern applies to the names that your application uses. You "
-         "can "
-         "then also pass an RDB file of one of the cluster's nodes instead of DIRECTORY.\n\n"
+         "can then also pass an RDB file of one of the cluster's nodes instead of DIRECTORY.\n\n"
          "With --until, DIRECTORY is a log of `keyway-cli backup follow`, which a temporary server on this host "
-         "replays. "
-         "DIRECTORY can be an rclone remote.",
+         "replays. DIRECTORY can be an rclone remote.",
      .examples = "# Bring back a deleted key\n"
                  "keyway-cli restore /var/backups/keyway/monday --match board:weekly\n\n"
                  "# Bring back the carts as they were at one second\n"
-                 "keyway-cli restore /var/backups/keyway-log --until 2027-01-31T14:05:09Z --match 'cart:*'\n\n"
+                 "keyway-cli restore /var/backups/keyway-log --match 'cart:*' \\\n"
+                 "  --until 2027-01-31T14:05:09Z\n\n"
                  "# Restore into a new, empty cluster\n"
                  "keyway-cli restore /var/backups/keyway/monday --meta 10.0.0.1:7380\n\n"
                  "# Replace all data in a cluster\n"
