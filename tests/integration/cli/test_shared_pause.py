@@ -33,19 +33,20 @@ class Tools:
         wait_until(lambda: self.node.info("persistence")["rdb_bgsave_in_progress"] == "0")
         self.node("CONFIG", "RESETSTAT")
 
-    def interleave(self, text, command, *args):
-        """Runs keyway-cli, and sends `command` to the node just before `text` arrives there."""
+    def interleave(self, text, commands, *args):
+        """Runs keyway-cli, and sends `commands` to the node just before `text` arrives there."""
         self.relay.hold_from(text)
         tool = Worker(self.cli, *args)
         try:
             wait_until(lambda: not self.relay.is_open.is_set(), 30, text.decode())
-            self.node(*command)
+            for command in commands:
+                self.node(*command)
         finally:
             self.relay.is_open.set()
         return tool.finish()
 
     def test_snapshot_keeps_a_later_pause(self):
-        self.interleave(b"BGSAVE", FAILOVER_PAUSE, "snapshot", "--timeout", 0)
+        self.interleave(b"BGSAVE", [FAILOVER_PAUSE], "snapshot", "--timeout", 0)
         self.assertEqual(self.node.calls("client|unpause"), 0)
 
     def test_snapshot_keeps_an_earlier_pause(self):
@@ -54,17 +55,17 @@ class Tools:
         self.assertEqual(self.node.calls("client|unpause"), 0)
 
     def test_snapshot_is_repeated_if_its_pause_was_ended(self):
-        self.assertSuccess(self.interleave(b"BGSAVE", ("CLIENT", "UNPAUSE"), "snapshot"), "another client has ended the write pause")
+        self.assertSuccess(self.interleave(b"BGSAVE", [("CLIENT", "UNPAUSE")], "snapshot"), "another client has ended the write pause")
         self.assertGreater(self.node.calls("bgsave"), 1)
 
     def test_failed_cutover_keeps_a_later_pause(self):
         proxy = harness.Proxy(self.cluster, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
         self.addCleanup(proxy.stop)
         target = self.enterContext(harness.Server())
-        self.node("ACL", "SETUSER", self.node.user, "-config|set")
+        revoke = ("ACL", "SETUSER", self.node.user, "-config|set")  # an export checks the permission before it copies
         self.addCleanup(self.node, "ACL", "SETUSER", self.node.user, "+config|set")
         export = ("export", target.addr, "--switch", "--proxy", "127.0.0.1:%d" % proxy.port)
-        self.assertExit(self.interleave(b"SET\r\n$21\r\nmin-replicas-to-write", FAILOVER_PAUSE, *export), FAILED, "Cannot set")
+        self.assertExit(self.interleave(b"min-replicas-to-write\r\n$7\r\n1000000", [revoke, FAILOVER_PAUSE], *export), FAILED, "Cannot set")
         self.assertEqual(self.node.calls("client|unpause"), 0)
 
 
