@@ -15,6 +15,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import generator
 import harness
 import node_settings
 import preflight
@@ -23,6 +24,7 @@ from backup_harness import Deployment
 from meta_harness import SECRET
 
 MB = 1024 * 1024
+LATENCY_RATE, LATENCY_SECONDS = 5000, 3
 WRITES = {"`SET`": (1, 60_000), "`SET`, pipelines of 32": (32, 400_000)}
 
 
@@ -89,6 +91,27 @@ def compare_writes(source: Deployment, rounds: int) -> None:
     print_waits(log)
 
 
+def tail_latency_ms(source: Deployment) -> float:
+    """Returns the 99.9th percentile for a steady stream of writes, which meets several cuts."""
+    load = ["--workload", "set", "--rate", LATENCY_RATE, "--seconds", LATENCY_SECONDS, "--warmup", 1000]
+    sample = generator.run(["--targets", f"{harness.HOST}:{source.proxy.port}"], load, LATENCY_SECONDS)
+    return float(sample["p999_us"]) / 1000
+
+
+def compare_latency(source: Deployment, rounds: int) -> None:
+    log = Path(harness.temp_dir("log"))
+    rows = []
+    for _ in range(rounds):
+        follower = follow(source, log)
+        followed = tail_latency_ms(source)
+        stop(follower)
+        rows.append((tail_latency_ms(source), followed))
+    alone, followed = map(statistics.median, zip(*rows, strict=True))
+    added = statistics.median(row[1] - row[0] for row in rows)
+    print(f"At {LATENCY_RATE} writes per second, the p99.9 latency is {alone:.2f} ms without the follower, and {followed:.2f} ms with it.")
+    print(f"The median difference is {added:+.2f} ms.", flush=True)
+
+
 def print_waits(log: Path) -> None:
     """Each restore point has the longest time for which a primary has waited."""
     waits = sorted(int(text.split(b",")[0]) for path in log.glob("*.seg") for text in path.read_bytes().split(b'"waited_us":')[1:])
@@ -131,4 +154,5 @@ def main(args: list[str]) -> None:
     os.environ["KEYWAY_META_SECRET"] = SECRET
     source = Deployment(harness.add_cleanup, 2, 1)
     compare_writes(source, options.rounds)
+    compare_latency(source, options.rounds)
     measure_data(source, options.megabytes)

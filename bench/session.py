@@ -150,8 +150,11 @@ def fill_for(target, load_args):
 
 
 def load_scripts(target):
-    """Loads the evalsha workload's script on every server, because some proxies do not forward SCRIPT LOAD."""
-    for args in target.backend.each_load_args():
+    """Loads the evalsha workload's script on every server, because some proxies do not forward SCRIPT LOAD.
+
+    It also loads it through the proxy, because Keyway runs only the scripts that it has seen.
+    """
+    for args in (*target.backend.each_load_args(), target.port_args()):
         generator.run(args, ["--workload", "evalsha", "--requests", 1])
 
 

@@ -79,7 +79,7 @@ BUILTIN = [
     Kind("keyway", "without durable writes and strict order, like the others",
          "{bin}" + KEYWAY + " --cluster-nodes {nodes} --durable off --consistency per-slot"),
     Kind("defaults", "Keyway with an attached cluster, durable writes and strict order",
-         "{bin}" + KEYWAY + " --meta-nodes {meta} --meta-secret " + meta_harness.SECRET, backend="attached"),
+         "{bin}" + KEYWAY + " --meta-nodes {meta} --meta-secret " + shlex.quote(meta_harness.SECRET), backend="attached"),
     Kind("nutcracker", "no Redis Cluster support, so it uses three standalone servers",
          "nutcracker -c {config} -a 127.0.0.1 -s {port2} -o {dir}/nutcracker.log -p {dir}/pid", NUTCRACKER_CONFIG, "three"),
     Kind("haproxy", "forwards TCP to one standalone server without parsing it",
