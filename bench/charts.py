@@ -68,7 +68,7 @@ CHARTS = [
             "mget10": "Cross-slot MGET, 10 keys",
             "leaderboard": "Leaderboard mix",
         }),
-        {"Keyway": "keyway", "predixy": "predixy", "nutcracker": "nutcracker", "HAProxy": "haproxy"},
+        {"Keyway, opted out": "keyway", "predixy": "predixy", "nutcracker": "nutcracker", "HAProxy": "haproxy"},
     ),
     Chart(
         "latency",

@@ -60,11 +60,11 @@ def test_committed_chart_matches_the_tables(chart):
 @pytest.mark.core
 @pytest.mark.once
 def test_readme_table_matches_the_tables():
-    columns = ("keyway", "predixy", "nutcracker", "haproxy")
+    columns = ("defaults", "keyway", "predixy", "nutcracker", "haproxy")
     published = [
         [row["Workload"], *(row[column].split()[0] for column in columns)]
         for row in charts.read_rows(docs.read(charts.RESULTS))
-        if row["section"] == "Proxy CPU time, seconds per million requests" and "floor" in row
+        if row["section"] == "Proxy CPU time, seconds per million requests"
     ]
     rows = [row for row in charts.read_rows(docs.read(docs.REPO / "README.md")) if "predixy" in row]
     assert rows
