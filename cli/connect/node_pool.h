@@ -60,7 +60,8 @@ redisReply *kw_cli_node_pool_command(struct kw_cli_pool_node *node, const char *
 
 /* Does the same for a command that is an array of strings. */
 redisReply *kw_cli_node_pool_command_argv(struct kw_cli_pool_node *node, int argc, const char **argv);
-/* The same for a query that must wait while the key is locked, as in kw_cli_locked_key_query. */
+
+/* Runs a query that must wait while the key is locked, as kw_cli_locked_key_query does. */
 redisReply *kw_cli_node_pool_query_key(struct kw_cli_pool_node *node, const char *query, struct kw_arg key);
 
 /* Returns the key families that the metadata service has stored, or "". The text is valid until its next call. */

@@ -154,7 +154,7 @@ function readOperation({ kind, step, detail }, nodes) {
 function failoverProblem({ shard, address, in_sync: inSync }, replaced) {
   const outcome = `The failover of shard ${shard} succeeded: ${address} replaced ${replaced}, which is still down.`;
   const risk = inSync.length ? "" : " The shard has no in-sync replica now, so it cannot fail over again.";
-  return [risk ? "bad" : "warn", `${outcome}${risk} Start that node. If it is gone for good, run \`keyway-cli node remove ${replaced}\`, and add a replica.`];
+  return [risk ? "bad" : "warn", `${outcome}${risk} Start that node. If it is gone permanently, run \`keyway-cli node remove ${replaced}\`, and add a replica.`];
 }
 
 // Only a metadata node hears from all proxies. A registration outlives its proxy by several seconds.

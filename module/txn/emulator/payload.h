@@ -8,7 +8,7 @@
 
 /* Returns the payload of a local key, or an error. Call it within a call that has started on that key. */
 struct kw_text kw_emulator_payload_dump(struct kw_emulator *e, struct kw_text key);
-/* The same for an input of kw_workspace_add_key(). The payload of a string can then be an array of just its value. */
+/* Does the same for an input of kw_workspace_add_key(). A string's payload can then be an array of just its value. */
 struct kw_text kw_emulator_payload_read_input(struct kw_emulator *e, struct kw_text key);
 /* Makes a payload available in the slot of `neighbor`, and returns it or an error. It can make calls of its own. */
 struct kw_text kw_emulator_payload_deliver(struct kw_emulator *e, struct kw_text payload,

@@ -387,7 +387,7 @@ static void test_never_reads_past_frame(void **state) {
     unsigned char *at;
     kw_handshake_accept(&shake, &self, nonce_b);
     assert_int_equal(kw_handshake_input_buffer(&shake, &at), KW_HANDSHAKE_HELLO);
-    static const unsigned char magic[8] = "kwmeta>\n";
+    [[gnu::nonstring]] static const unsigned char magic[8] = "kwmeta>\n";
     memcpy(at, magic, sizeof(magic));
     assert_int_equal(kw_handshake_feed(&shake, 8), KW_HANDSHAKE_MORE);
     assert_int_equal(kw_handshake_input_buffer(&shake, &at), KW_HANDSHAKE_HELLO - 8);
