@@ -377,6 +377,8 @@ static void free_reply(rm_context *context KW_UNUSED, void *text) {
 }
 
 static void *block(bool awaits_turn) {
+    /* On Redis 7.0, a step would otherwise take this wait for the connection's last blocking command, and end it. */
+    kw_pending_commands_forget(rm.GetClientId(current.context));
     if (awaits_turn) {
         kw_batches_suspend(rm.GetClientId(current.context));
         if (!has_await_timer) rm.CreateTimer(current.context, KW_BATCH_AWAIT_MS, on_await_timer, NULL);

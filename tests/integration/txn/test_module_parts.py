@@ -310,6 +310,17 @@ class OtherLocks(PartTest):
         self.prepare(("LLEN", "{q}to"))
         self.assertIn("UNBLOCKED", str(mover.read()))
 
+    def test_a_wait_for_a_turn_is_not_taken_for_an_earlier_blocking_command(self):
+        first, second = self.prepare(("RPUSH", "l", "first")), self.prepare(("RPUSH", "l", "second"), expect=b"Q")
+        waiter = self.block("BLMOVE", "{w}from", "{w}to", "LEFT", "LEFT", 0)
+        self.c("RPUSH", "{w}from", "job")
+        self.assertEqual(waiter.read(), b"job")
+        waiter.send(encode(*second.step(AWAIT)))
+        self.c("PING")
+        self.prepare(("LLEN", "{w}to"))
+        self.c(*first.step(APPLY))
+        self.assertIn(waiter.read(), (b"T", refusal("s", 0)))
+
 
 @pytest.mark.core
 class Stages(PartTest):
