@@ -307,8 +307,12 @@ static void wait_free(struct kw_subscribe_wait *wait) {
     kw_free(wait);
 }
 
-/* Runs after each confirmation. Starting where the last check stopped keeps the total cost linear. */
+/*
+ * Runs after each confirmation. Starting where the last check stopped keeps the total cost linear. That needs the
+ * census to come first, because every check that it fails last would visit all members.
+ */
 static bool all_ready(struct kw_subscribe_wait *wait) {
+    if (!kw_pubsub_census_has_arrived(wait->session->worker->pubsub, wait->serial)) return false;
     for (size_t i = 0; i < wait->count; i++, wait->cursor = (wait->cursor + 1) % wait->count) {
         for (const struct kw_membership *member = wait->members[wait->cursor]; member; member = member->companion) {
             if (member->pending &&
@@ -316,7 +320,7 @@ static bool all_ready(struct kw_subscribe_wait *wait) {
                 return false;
         }
     }
-    return kw_pubsub_census_has_arrived(wait->session->worker->pubsub, wait->serial);
+    return true;
 }
 
 /* Replies to SUBSCRIBE. From now on the client gets messages. */

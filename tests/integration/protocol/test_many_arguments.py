@@ -47,3 +47,19 @@ class ManyArguments(ComparisonTest):
         costs = {name: [self.seconds_per_name(case, count) for count in (FEW, MANY)] for name, case in CASES.items()}
         print(*("%s: %.1f and %.1f us" % (name, few * 1e6, many * 1e6) for name, (few, many) in costs.items()), sep="\n")
         self.assertEqual([name for name, (few, many) in costs.items() if many > 4 * few], [])
+
+    @pytest.mark.long
+    def test_subscribe_stays_linear_if_another_shard_confirms_last(self):
+        """That shard must resume after the channels' own has confirmed, but before the proxy gives up on it."""
+
+        def after_pause(pause_ms):
+            def commands(names):
+                self.cluster.owner(16383)("CLIENT", "PAUSE", pause_ms, "ALL")
+                return CASES["subscribe"](names)
+
+            return self.seconds_per_name(commands, MANY)
+
+        with self.proxy.client() as earlier:
+            earlier("SUBSCRIBE", "opens the connections")
+            usual = self.seconds_per_name(CASES["subscribe"], MANY)
+            self.assertLess(max(map(after_pause, (30, 60, 100, 150))), 4 * usual)
