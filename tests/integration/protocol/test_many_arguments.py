@@ -61,5 +61,5 @@ class ManyArguments(ComparisonTest):
 
         with self.proxy.client() as earlier:
             earlier("SUBSCRIBE", "opens the connections")
-            usual = self.seconds_per_name(CASES["subscribe"], MANY)
-            self.assertLess(max(map(after_pause, (30, 60, 100, 150))), 4 * usual)
+            costs = [after_pause(pause_ms) for pause_ms in (0, 30, 60, 100, 150)]
+        self.assertLess(max(costs), 4 * min(costs), costs)
