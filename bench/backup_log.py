@@ -85,7 +85,7 @@ def compare_writes(source: Deployment, rounds: int) -> None:
             stop(follower)
             results[title].append((write(source, pipeline, count), followed, own))
     for title, rows in results.items():
-        alone, followed, own = map(statistics.median, zip(*rows, strict=True))
+        alone, followed, own = (statistics.median(column) for column in zip(*rows, strict=True))
         difference = statistics.median(row[1] / row[0] - 1 for row in rows)
         print(f"| {title} | {alone:.2f} µs | {followed:.2f} µs | {difference:+.0%} | {own:.2f} µs |", flush=True)
     print_waits(log)
@@ -106,7 +106,7 @@ def compare_latency(source: Deployment, rounds: int) -> None:
         followed = tail_latency_ms(source)
         stop(follower)
         rows.append((tail_latency_ms(source), followed))
-    alone, followed = map(statistics.median, zip(*rows, strict=True))
+    alone, followed = (statistics.median(column) for column in zip(*rows, strict=True))
     added = statistics.median(row[1] - row[0] for row in rows)
     print(f"At {LATENCY_RATE} writes per second, the p99.9 latency is {alone:.2f} ms without the follower, and {followed:.2f} ms with it.")
     print(f"The median difference is {added:+.2f} ms.", flush=True)
