@@ -1,7 +1,7 @@
 """
 Draw SVG charts from the Markdown tables that `./dev bench` prints.
 
-Without arguments, this redraws the charts in docs/images/ from docs/reference/benchmark-results.md. To chart your own run,
+Without arguments, this redraws the charts in docs/images/ from docs/reference/benchmarks.md. To chart your own run,
 save its output to a file. Charts and bars that have no data in the input are omitted.
 
   ./dev bench failover >build/failover.md
@@ -17,7 +17,7 @@ from xml.etree import ElementTree
 import docs
 import preflight
 
-RESULTS = docs.DOCS / "reference/benchmark-results.md"
+RESULTS = docs.DOCS / "reference/benchmarks.md"
 IMAGES = docs.DOCS / "images"
 
 # Keyway is always the first series. The colors remain distinguishable with color blindness.

@@ -173,12 +173,37 @@ def cells(result):
     return figures(result) + ["yes" if result["operator"] else "no", str(result["failovers"]), str(result["full_syncs"])]
 
 
-def render(results, gigabytes):
-    rows, notes = [COLUMNS, ["---"] + ["--:"] * (len(COLUMNS) - 1)], []
+def combined(results: list[dict]) -> dict:
+    """Returns one result with the longest stall of these, and the sum of each count."""
+    lost = [result["lost"] for result in results]
+    return {
+        "stall_s": max(result["stall_s"] for result in results),
+        "errors": {"all": sum(map(error_count, results))},
+        "lost": None if None in lost else sum(lost),
+    }
+
+
+def pairs_row(pairs: list[dict]) -> list[str]:
+    def side_cells(side: str) -> list[str]:
+        results = [sides[side] for sides in pairs]
+        operators = sum(bool(result["operator"]) for result in results)
+        counts = [str(sum(result[name] for result in results)) for name in ("failovers", "full_syncs")]
+        return [*figures(combined(results)), str(operators or "no"), *counts]
+
+    label = "%d pairs of faults: the longest stall, and the sum of each count" % len(pairs)
+    cross_slot = combined([sides["keyway"]["cross_slot"] for sides in pairs])
+    return [label, *("%s / %s" % pair for pair in zip(side_cells("keyway"), side_cells("redis"))), ", ".join(figures(cross_slot))]
+
+
+def render(results, gigabytes, folds_pairs=False):
+    """With `folds_pairs`, the pairs that have run on both sides share one row."""
+    rows, notes, folded = [COLUMNS, ["---"] + ["--:"] * (len(COLUMNS) - 1)], [], []
     for name, sides in results.items():
         label, skipped, broken = "%s (`%s`)" % (title(name, gigabytes), name), skip_reason(sides), violation(name, sides)
         if skipped or None in sides.values():
             rows.append([label, "skipped" if skipped else "failed"] + [""] * (len(COLUMNS) - 2))
+        elif folds_pairs and name not in EVENTS and "redis" in sides:
+            folded.append(sides)
         else:
             pairs = ["%s / %s" % pair for pair in zip(cells(sides["keyway"]), cells(sides.get("redis")))]
             rows.append([label, *pairs, ", ".join(figures(sides["keyway"]["cross_slot"]))])
@@ -190,6 +215,8 @@ def render(results, gigabytes):
             notes.append("- `%s` must stay down. A forced failover broke the guarantee that %s." % (name, broken_guarantees(sides["keyway"])))
         elif find(name).margin:
             notes.append("- `%s` may have up to %d more errors on Keyway. %s" % (name, find(name).margin, find(name).why))
+    if folded:
+        rows.append(pairs_row(folded))
     heading = events_busy.provenance() + " Each cell shows Keyway / Redis Cluster."
     return "\n\n".join(filter(None, [heading, "\n".join("| %s |" % " | ".join(row) for row in rows), "\n".join(notes)])) + "\n"
 
@@ -201,10 +228,10 @@ def write_docs(table, begin=BEGIN, end=END):
 
 def run_busy(options):
     """Returns the targets that were missed."""
-    table, missed = events_busy.run(options)
+    table, published, missed = events_busy.run(options)
     print(table, end="", flush=True)
     if options.write_docs:
-        write_docs(table, BUSY_BEGIN, BUSY_END)
+        write_docs(published, BUSY_BEGIN, BUSY_END)
     return missed
 
 
@@ -229,7 +256,7 @@ def main(args):
         if status := (sides["keyway"] or {}).get("status"):
             print("\n`keyway-cli status` after `%s`:\n\n%s" % (name, textwrap.indent(status.rstrip(), "    ")), flush=True)
     if options.write_docs:
-        write_docs(table)
+        write_docs(render(results, options.gigabytes, folds_pairs=True))
     broken = [name for name, sides in results.items() if violation(name, sides)]
     problems = ["These events break the rule: %s." % ", ".join(broken)] if broken else []
     if not (options.events or options.only_pairs):

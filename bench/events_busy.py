@@ -266,7 +266,7 @@ def run_child(options):
 
 
 def run(options):
-    """Returns the table and the missed targets."""
+    """Returns the table, the table for the docs, which compare no releases, and the missed targets."""
     builds = {KEYWAY: harness.bin_path("")}
     if not options.only_keyway:
         builds[PREVIOUS] = harness.PREVIOUS_BIN_DIR or baseline.build(PREVIOUS_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-cli", "keyway-module"])
@@ -274,4 +274,5 @@ def run(options):
     rows = [(name, side) for name in names if name != "cpu" for side in WORKLOADS[name].sides if side == KEYWAY or not options.only_keyway]
     results = run_rows(rows, options, builds)
     cpu = measure_node_cpu(builds) if "cpu" in names and PREVIOUS in builds else None
-    return render(results, cpu), missed_targets(results, cpu)
+    published = {(name, side): faults for (name, side), faults in results.items() if side != PREVIOUS}
+    return render(results, cpu), render(published, None), missed_targets(results, cpu)

@@ -1,5 +1,5 @@
 """Renders a saved run as Markdown. The output depends only on the JSON file and goals.py, so it is reproducible. The
-tables in docs/reference/benchmark-results.md are generated this way.
+tables in docs/reference/benchmarks.md are generated this way.
 """
 
 import goals

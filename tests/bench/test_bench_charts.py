@@ -15,7 +15,7 @@ import docs
 pytestmark = pytest.mark.release_only
 
 RUN = docs.REPO / "bench/run"
-STALE = "The chart does not match benchmark-results.md. Run `./dev bench charts`."
+STALE = "The chart does not match benchmarks.md. Run `./dev bench charts`."
 
 
 def output(*argv, **options):
@@ -98,7 +98,7 @@ def test_charts_from_a_partial_run(tmp_path):
     (tmp_path / "run.md").write_text(output(RUN, "table", tmp_path / "run.json"))
     (path,) = output(RUN, "charts", tmp_path / "run.md", "--out", tmp_path).splitlines()
     assert {key: value for key, (value, _) in drawn_bars(path).items()} == {
-        ("GET, 50 connections", "Keyway"): "7.00",
+        ("GET, 50 connections", "Keyway, opted out"): "7.00",
         ("GET, 50 connections", "HAProxy"): "9.00",
-        ("Cross-slot MGET, 10 keys", "Keyway"): "20.00",
+        ("Cross-slot MGET, 10 keys", "Keyway, opted out"): "20.00",
     }

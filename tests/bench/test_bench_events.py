@@ -81,3 +81,20 @@ def test_writes_a_skipped_event_with_its_reason(tmp_path, monkeypatch):
     text = page.read_text()
     assert "- `cpu-quota` was skipped: needs root." in text
     assert text.startswith(original.partition(events.BEGIN)[0]) and text.endswith(original.partition(events.END)[2])
+
+
+def test_the_docs_have_one_row_for_all_pairs():
+    def side(**figures):
+        row = result(**figures)
+        return {**row, "failovers": 1, "full_syncs": 0, "cross_slot": {**row["cross_slot"], "stall_s": 0.5}}
+
+    first, second = events_pairs.generate(1, 2)
+    results = {
+        "crash": {"keyway": side(), "redis": side()},
+        first: {"keyway": side(stall_s=2, errors=1), "redis": side(stall_s=45, errors=3, operator="down", lost=None)},
+        second: {"keyway": side(stall_s=3, lost=1), "redis": side(stall_s=20, errors=2)},
+    }
+    table = events.render(results, 2, folds_pairs=True)
+    assert "(`crash`)" in table and first not in table
+    assert "each count | 3.00 / 45.00 | 1 / 5 | 1 / ? | no / 1 | 2 / 2 | 0 / 0 | 0.50, 0, 0 |" in table
+    assert "`%s` **breaks the rule:**" % second in table
