@@ -1,6 +1,6 @@
 /*
  * Registers the KW.* commands, and implements those that manage locks or involve several features.
- * docs/internals/module.md describes their arguments and replies.
+ * The comment of each handler describes its arguments and reply. See docs/internals/module.md.
  */
 #include "module/commands.h"
 
