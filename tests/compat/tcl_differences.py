@@ -70,17 +70,9 @@ def render_differences(differences):
         yield f"\n## {section}"
         for reason, with_reason in itertools.groupby(in_section, lambda difference: difference.reason):
             yield f"\n{reason}\n"
-            yield "| Unit | Test | Default | Per-slot |"
-            yield "|---|---|---|---|"
             for difference in with_reason:
-                outcomes = [outcome_in(mode, difference, differences) for mode in MODES]
-                yield f"| `{difference.unit}` | {difference.test} | {' | '.join(outcomes)} |"
-
-
-def outcome_in(mode, difference, differences):
-    """Returns the test's outcome in this mode, which may be listed under another reason."""
-    same_test = (other for other in differences if (other.unit, other.test) == (difference.unit, difference.test))
-    return next((other.outcome for other in same_test if mode in other.modes), "passes").capitalize()
+                mode = "" if difference.modes == MODES else f", {difference.modes[0]} only"
+                yield f"- `{difference.unit}`: {difference.test} (*{difference.outcome}{mode}*)"
 
 
 def render_page():

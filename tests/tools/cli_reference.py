@@ -3,7 +3,8 @@
 Usage: cli_reference.py KEYWAY_CLI PAGE
 
 Regenerates the command reference in PAGE from the --help output of KEYWAY_CLI. Keeps the text above MARKER.
-Each help page stands alone, so the pages repeat each other. The reference states each repeated part once.
+The reference lists every command with its usage, options and exit codes, and states each repeated part once. The
+descriptions and examples stay in --help.
 """
 
 import re
@@ -14,11 +15,9 @@ from collections import Counter, defaultdict
 from pathlib import Path
 
 MARKER = "<!-- Everything below is generated from --help by `./dev docs`. Do not edit it. -->\n"
-SHARED_FROM = 3  # an option or a paragraph is shared if this many commands have it
+SHARED_FROM = 3  # an option or a list of exit codes is shared if this many commands have it
 
-# Blocks of a command's help that only point to other help, and blocks of the top-level help that the text above MARKER covers.
-POINTER = re.compile(r"Cluster options \(`|Actions:|Run `keyway-cli \w+ ACTION --help`")
-COVERED = ("Credentials file", "The options --proxy", "An address is", "You can also set", "Environment:", "Examples:")
+POINTER = re.compile(r"Cluster options \(`|Actions:|Run `keyway-cli \w+ ACTION --help`")  # blocks that only point to other help
 
 
 def has_own_usage(pages, name):
@@ -69,18 +68,19 @@ def own_rows(pages, name, heading):
 
 
 def own_blocks(pages, name):
-    """Returns the blocks of a command's help, except for its options and for what other parts of the reference say."""
-    bare = rf"  keyway-cli {name}(?: \[options\]| --(?:meta|proxy) \S+)?"  # a usage line or an example without arguments
-    found = []
-    for block in blocks(pages[name]):
+    """Returns the summary, the usage and the exit codes of a command."""
+    summary, *rest = blocks(pages[name])
+    found = [summary]
+    for block in rest:
         heading = block.partition(":\n")[0]
-        if heading in ("Usage", "Examples", "Environment"):
-            kept = own_rows(pages, name, heading)
-            if not all(re.fullmatch(bare, row.split("\n")[-1]) for row in kept):
-                body = ("\n\n" if heading == "Examples" else "\n").join(kept)
-                found.append(heading + ":\n" + re.sub(r"\s+\[options\]", "", body))
-        elif heading != "Options" and not POINTER.match(block):
+        if heading == "Usage":
+            usage = re.sub(r"\s+\[options\]", "", "\n".join(own_rows(pages, name, heading)))
+            if usage not in ("", f"  keyway-cli {name}"):
+                found.append("Usage:\n" + usage)
+        elif heading == "Exit codes":
             found.append(block)
+        elif name.startswith("local ") and heading == block and not POINTER.match(block):
+            found.append(block)  # `./dev up --help` prints this text before there is a build
     return found
 
 
@@ -122,14 +122,17 @@ def render(program, current):
         for block in content[name]:
             users[block].append(name)
 
-    parts = [current[: current.index(MARKER)] + MARKER, "## Commands\n", links(sorted(n for n in content if " " not in n)) + "\n"]
-    parts.append(fenced(block for block in blocks(pages[""]) if not block.startswith(COVERED)))
+    parts = [current[: current.index(MARKER)] + MARKER, "## Commands\n"]
+    for group, _, listing in (block.partition(":\n") for block in blocks(pages[""])):
+        if names := [name for name in re.findall(r"^  (\S+)  ", listing, re.M) if name in content]:
+            parts.append(f"**{group}:**\n{links(names)}\n")
     for name in content:
         own = [block for block in content[name] if len(users[block]) < SHARED_FROM]
         inherited = options[name.split()[0]] if " " in name else []
         parts.append(f"{'####' if ' ' in name else '###'} keyway-cli {name}\n")
         parts.append(fenced([*own, option_block(options[name], shared, inherited)]))
-    parts += ["## Shared options\n", fenced(["\n".join(shared)]), "## Shared notes\n"]
+    parts += ["## Global options\n", fenced(block for block in blocks(pages[""]) if re.match(r"(\w+ o|O)ptions\b.*:\n  --", block))]
+    parts += ["## Shared options\n", fenced(["\n".join(shared)]), "## Shared exit codes\n"]
     for block, names in users.items():
         if len(names) >= SHARED_FROM:
             parts += [f"For {links(names)}:\n", fenced([block])]

@@ -130,14 +130,14 @@ class CliHelp(harness.unittest.TestCase):
         page = docs.read("reference/cli.md")
         self.assertEqual(page, cli_reference.render(self.program, page), "Run `./dev docs`.")
 
-    def test_reference_omits_no_description(self):
+    def test_reference_omits_no_option_or_exit_code(self):
         page = docs.read("reference/cli.md")
         for name, text in self.pages.items():
-            described = [row for heading in ("Options", "Exit codes", "After Ctrl-C") for row in cli_reference.rows(text, heading)]
-            described += [block for block in cli_reference.blocks(text) if name and not re.match(r"[^\n]*:\n", block)]
+            described = [row for heading in ("Options", "Exit codes") for row in cli_reference.rows(text, heading)]
+            described += cli_reference.blocks(text)[:1] if name else []
             self.assertEqual([part for part in described if part not in page and "--help" not in part], [], name)
 
     def test_reference_lists_environment_variables(self):
-        head = docs.read("reference/cli.md").split(cli_reference.MARKER)[0]
+        page = docs.read("reference/cli.md")
         for variable in set(re.findall(r"KEYWAY_[A-Z_]+", "".join(self.pages.values()))):
-            self.assertIn(f"| `{variable}` |", head)
+            self.assertRegex(page, rf"`{variable}`|\({variable}\)")

@@ -8,7 +8,7 @@ import os
 import shutil
 
 import harness
-from command_reference import ROW, printed
+from command_reference import commands, printed
 
 VALKEY = shutil.which("valkey-server")
 PAGE = os.path.join(harness.REPO, "docs", "reference/redis-commands.md")
@@ -33,7 +33,7 @@ class Rows:
             return c(*(args + ["x"] * (arity - len(args))))
 
     def test_every_row(self):
-        rows = ROW.findall(printed())
+        rows = commands()
         self.assertGreater(len(rows), 300)
         tried = 0
         for name, valkey, served, text in rows:
@@ -58,7 +58,7 @@ class RowsOnRedis(Rows, harness.ProxyTest):
     DIRECTIVES = {"cluster-port": harness.free_port()}
 
     def test_valkey_only_commands_are_unknown(self):
-        marked = [name.split() for name, valkey, _, _ in ROW.findall(printed()) if valkey]
+        marked = [name.split() for name, valkey, _, _ in commands() if valkey]
         self.assertGreater(len(marked), 3)
         c = self.client()
         for args in marked:
@@ -75,7 +75,7 @@ class RowsOnValkey(Rows, harness.ProxyTest):
         cls.cluster = harness.Cluster(2, 0, program=VALKEY)
         cls.proxy = harness.Proxy(cls.cluster, {"cluster-port": harness.free_port()})
         # On a slow host, the proxy accepts clients before it has detected the server type.
-        newest = next(name for name, valkey, _, _ in ROW.findall(printed()) if valkey)
+        newest = next(name for name, valkey, _, _ in commands() if valkey)
         query = ("COMMAND", "INFO", newest.replace(" ", "|"))
 
         def known():

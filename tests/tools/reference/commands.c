@@ -1,12 +1,14 @@
 /*
- * Writes the command reference in Markdown: an introduction and one table per Redis command group. Routing comes from
- * the planner, so the page cannot contradict the proxy. The caller checks the stream for errors.
+ * Writes the command reference in Markdown: an introduction and one table per Redis command group, in which commands
+ * with the same routing and notes share a row. Routing comes from the planner, so the page cannot contradict the proxy.
+ * The caller checks the stream for errors.
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/str.h"
 #include "cluster/catalog/command_internal.h"
 #include "cluster/catalog/planner.h"
 #include "tests/tools/reference/reference.h"
@@ -116,11 +118,8 @@ static bool find_rejection(struct kw_planner *planner, const struct kw_command *
     return true;
 }
 
-static void print_cell(const char *text, FILE *out) {
-    for (; *text; text++) {
-        if (*text == '|' || *text == '<') fputc('\\', out);
-        fputc(*text, out);
-    }
+static void append_cell(struct kw_str *out, const char *text) {
+    for (; *text; text++) kw_str_printf(out, "%s%c", *text == '|' || *text == '<' ? "\\" : "", *text);
 }
 
 /* Prints "config|get" as `CONFIG GET`. */
@@ -142,24 +141,40 @@ static const char *describe_routing(const struct kw_command *cmd) {
     return cmd->keys_simple && cmd->first_key == cmd->last_key ? by_one_key : by_keys;
 }
 
-static void print_row(struct kw_planner *planner, const struct kw_command *cmd, FILE *out) {
+/* Appends the cells that follow the command's name. */
+static void describe(struct kw_planner *planner, const struct kw_command *cmd, struct kw_str *out) {
     char reason[512];
-    fputs("| ", out);
-    print_name(cmd, out);
-    fputs(" | ", out);
     if (find_rejection(planner, cmd, reason, sizeof(reason))) {
-        fputs("Unsupported | ", out);
-        print_cell(reason, out);
-    } else {
-        const char *how = find_text(routing_notes, KW_ARRAY_LEN(routing_notes), cmd->name);
-        const char *deviation = deviation_of(cmd);
-        print_cell(describe_routing(cmd), out);
-        if (how) fputs(": ", out);
-        print_cell(how ? how : "", out);
-        fputs(" | ", out);
-        print_cell(deviation ? deviation : "", out);
+        kw_str_printf(out, "Unsupported | ");
+        append_cell(out, reason);
+        return;
     }
-    fputs(" |\n", out);
+    const char *how = find_text(routing_notes, KW_ARRAY_LEN(routing_notes), cmd->name);
+    const char *deviation = deviation_of(cmd);
+    append_cell(out, describe_routing(cmd));
+    if (how) kw_str_printf(out, ": ");
+    append_cell(out, how ? how : "");
+    kw_str_printf(out, " | ");
+    append_cell(out, deviation ? deviation : "");
+}
+
+static void print_rows(struct kw_planner *planner, const struct kw_command **commands, unsigned count, FILE *out) {
+    struct kw_str *cells = kw_calloc(count, sizeof(*cells));
+    bool *is_printed = kw_calloc(count, sizeof(*is_printed));
+    for (unsigned i = 0; i < count; i++) describe(planner, commands[i], &cells[i]);
+    for (unsigned first = 0; first < count; first++) {
+        if (is_printed[first]) continue;
+        for (unsigned i = first; i < count; i++) {
+            if (strcmp(cells[i].data, cells[first].data) != 0) continue;
+            fputs(i == first ? "| " : ", ", out);
+            print_name(commands[i], out);
+            is_printed[i] = true;
+        }
+        fprintf(out, " | %s |\n", cells[first].data);
+    }
+    for (unsigned i = 0; i < count; i++) kw_str_deinit(&cells[i]);
+    kw_free(cells);
+    kw_free(is_printed);
 }
 
 static int compare_names(const void *a, const void *b) {
@@ -175,8 +190,8 @@ static void print_group(struct kw_planner *planner, const char *name, const char
         if (callable(cmd) && strcmp(group_of[id], name) == 0) commands[count++] = cmd;
     }
     qsort(commands, count, sizeof(*commands), compare_names);
-    fprintf(out, "\n## %s\n\n| Command | Routing | Notes |\n|---|---|---|\n", title);
-    for (unsigned i = 0; i < count; i++) print_row(planner, commands[i], out);
+    fprintf(out, "\n## %s\n\n| Commands | Routing | Notes |\n|---|---|---|\n", title);
+    print_rows(planner, commands, count, out);
     kw_free(commands);
 }
 

@@ -27,7 +27,8 @@ INTRO("The Routing column describes database 0:")
 INTRO("- **Key's shard:** the proxy forwards the command to the shard that owns the key's slot.\n"
       "- **Keys' shard:** the same if all keys are in one slot. Otherwise, the command is a\n"
       "  [cross-slot operation](../develop/cross-slot.md).\n"
-      "- **Split by slot:** the proxy sends one command per slot and merges the replies.\n"
+      "- **Split by slot:** the proxy sends each shard its keys, and merges the replies. The command is atomic, unless the client\n"
+      "  is [per-slot](../concepts/consistency.md#per-slot-consistency).\n"
       "- **All shards:** the proxy sends the command to every primary and merges the replies.\n"
       "- **Any shard:** the proxy forwards the command to one primary.\n"
       "- **Proxy:** the proxy handles the command itself, and queries the nodes if it needs to.\n"
@@ -128,13 +129,9 @@ HOW("wait", "waits on the shards that the client wrote to")
 /* ---- Keys. */
 DEVIATION("copy", "Copying to another database needs the metadata service.")
 DEVIATION("move", "Needs the metadata service.")
-DEVIATION("del", "With `consistency per-slot`, it is not atomic across slots: after an error, only some keys may have been deleted.")
-DEVIATION("unlink", "See DEL.")
-DEVIATION("exists", "With `consistency per-slot`, it is not atomic across slots.")
-DEVIATION("touch", "With `consistency per-slot`, it is not atomic across slots.")
 DEVIATION("keys", "Delays cross-slot transactions while it runs, and sees all of each or none. Other writes continue.")
 DEVIATION("scan", "Cursors work on any proxy, but not on a node. A failover or restart can repeat the keys of its shard, and a migration those of its slots. A proxy that did not see the moment in which the scan began starts it over. A small numbered database can return up to 1,000 keys despite COUNT.")
-DEVIATION("rename", "Across shards, emits `rename_to` before `rename_from`.")
+DEVIATION("rename", "Across slots, emits `rename_to` before `rename_from`.")
 DEVIATION("randomkey", "Can miss keys of database 0 in the slot of a large numbered database.")
 DEVIATION("fenced", "Keyway command. Runs on the shard of the wrapped command's keys.")
 DEVIATION("hscan", "After a failover or restart, the iteration starts over, so elements may repeat. In MULTI and scripts, it can miss elements instead. With `read-from`, all calls for a key use the same replica.")
@@ -146,8 +143,6 @@ DEVIATION("wait", "Returns the lowest count of those shards, and also waits for 
 
 /* ---- Strings. */
 DEVIATION("waitaof", "See WAIT.")
-DEVIATION("mget", "With `consistency per-slot`, it is not a point-in-time snapshot across slots.")
-DEVIATION("mset", "With `consistency per-slot`, it is not atomic across slots: after an error, only some keys may have been set.")
 
 /* ---- Blocking. */
 DEVIATION("blmove", "See BLPOP.")
@@ -238,9 +233,9 @@ DEVIATION("ping", "Returns `CLUSTERDOWN` while commands fail because no shard is
 DEVIATION("time", "Uses the proxy's clock, or the node's inside MULTI.")
 
 /* ---- Cluster. */
-DEVIATION("asking", "Has no effect, because the proxy never redirects clients.")
+DEVIATION("asking", "Requires `cluster-port`. Has no effect, because the proxy never redirects clients.")
 DEVIATION("cluster", "Requires `cluster-port`.")
-DEVIATION("readonly", "Has no effect. The `read-from` setting routes reads for all clients.")
+DEVIATION("readonly", "Requires `cluster-port`, and has no effect. The `read-from` setting routes reads for all clients.")
 DEVIATION("readwrite", "See READONLY.")
 /* clang-format on */
 

@@ -117,18 +117,21 @@ static void test_merge_descriptions_match_the_proxy(void **state KW_UNUSED) {
     }
 }
 
-/* Returns the line that starts with "| `CONFIG GET`" or similar, or NULL. Sets `*count` to the number of matches. */
+/* Returns the rest of the row whose first cell has `CONFIG GET` or similar, or NULL. `*count` gets the number of rows.
+ */
 static const char *find_row(const struct kw_command *cmd, unsigned *count) {
-    char start[128];
-    snprintf(start, sizeof(start), "\n| `%s`", cmd->name);
-    for (char *c = start; *c; c++) {
+    char name[128];
+    snprintf(name, sizeof(name), "`%s`", cmd->name);
+    for (char *c = name; *c; c++) {
         if (*c >= 'a' && *c <= 'z') *c = (char)(*c - 32);
-        if (*c == '|' && c > start + 4) *c = ' ';
+        if (*c == '|') *c = ' ';
     }
     const char *found = NULL;
     *count = 0;
-    for (const char *at = page; (at = strstr(at, start)); at++) {
-        found = at + 1;
+    for (const char *row = page; (row = strstr(row, "\n| `")); row++) {
+        const char *at = memmem(row, 2 + strcspn(row + 2, "|"), name, strlen(name));
+        if (!at) continue;
+        found = at;
         ++*count;
     }
     return found;
@@ -162,10 +165,12 @@ static void test_every_command_has_a_row(void **state KW_UNUSED) {
             assert_string_equal(cmd->name, "a command that the planner rejects");
         assert_false(row_has(row, "| Unsupported |  |"));
     }
-    /* There must be no other rows. Table headers do not match this prefix. */
-    unsigned all = 0;
-    for (const char *at = page; (at = strstr(at, "\n| `")); at++) all++;
-    assert_int_equal(all, rows);
+    /* There must be no other names. Table headers do not match this prefix. */
+    unsigned backticks = 0;
+    for (const char *at = page; (at = strstr(at, "\n| `"));) {
+        for (at += 2; *at != '|'; at++) backticks += *at == '`';
+    }
+    assert_int_equal(backticks, 2 * rows);
 }
 
 static void test_unsupported_commands_show_their_reason(void **state KW_UNUSED) {
