@@ -177,18 +177,19 @@ class Failovers(Base):
     @pytest.mark.core
     def test_replies_are_kept_if_the_successor_has_their_batch(self):
         """A second run of the first GET would see the write after it."""
-        piped, watching, flushing = self.client(), self.client(), self.client()
+        piped, watching, deleting = self.client(), self.client(), self.client()
+        self.assertEqual(deleting("FUNCTION", "LOAD", "#!lua name=old\nredis.register_function('old', function() end)"), b"old")
         self.assertNoErrors([piped("SET", "n", 1), *watching.pipeline([("WATCH", "w"), ("MULTI",), ("INCR", "w")])])
         with self.frozen_replica():
             piped.send(b"".join(harness.encode(*command) for command in [("INCR", "n"), ("GET", "n"), ("INCR", "n"), ("GET", "n")]))
             watching.cmd("EXEC")
             uploading = self.start_write("large", LARGE[:100000])
-            flushing.cmd("FUNCTION", "FLUSH")
+            deleting.cmd("FUNCTION", "DELETE", "old")
             wait_until(lambda: self.node.pipeline([("GET", "n"), ("GET", "w")]) == [b"3", b"1"], 15, "the writes to run")
-            wait_until(lambda: self.primary.calls("function|flush") > 0, 15, "the flush to run")
+            wait_until(lambda: self.node("FUNCTION", "LIST", "LIBRARYNAME", "old") == [], 15, "the deletion to run")
             self.node.ok("PING")  # the primary has now written to the replica's socket
             self.primary.kill()
         self.assertEqual(piped.read(60), 2)
         self.assertEqual(piped.read_n(3), [b"2", 3, b"3"])
-        self.assertEqual([watching.read(), uploading.read(), flushing.read()], [[1], b"OK", b"OK"])
+        self.assertEqual([watching.read(), uploading.read(), deleting.read()], [[1], b"OK", b"OK"])
         self.assertEqual(piped.pipeline([("GET", "n"), ("GET", "w")]), [b"3", b"1"])
