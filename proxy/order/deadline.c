@@ -28,11 +28,13 @@ bool kw_order_deadline_applies(const struct kw_request *req) {
 void kw_order_deadline_stop_clock(struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_PARKED && !req->order.is_in_doubt); /* a resend must keep its deadline: see loss.h */
     req->order.is_clock_stopped = true;
+    /* The parts of a command wait for each other in every attempt, so it would never time out. */
+    if (kw_request_root(req) != kw_request_root(req->pipeline->order.head)) req->order.is_clock_reset = true;
 }
 
 void kw_order_deadline_restart_clock(struct kw_request *req) {
-    if (req->order.is_clock_stopped) req->start_us = kw_worker_now_us(req->pipeline->worker);
-    req->order.is_clock_stopped = false;
+    if (req->order.is_clock_reset) req->start_us = kw_worker_now_us(req->pipeline->worker);
+    req->order.is_clock_stopped = req->order.is_clock_reset = false;
 }
 
 bool kw_order_deadline_has_expired(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {

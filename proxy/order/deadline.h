@@ -25,8 +25,8 @@ bool kw_order_deadline_has_expired(const struct kw_request *req, uint64_t now_us
 
 /*
  * A long pipeline of transactions or strict requests can take any time. Each has its own timeout, so the requests that
- * wait for them need none. The first function suspends a parked request's timeout. The second lets it start over if it
- * was suspended.
+ * wait for them need none. The first function suspends a parked request's timeout. The second ends that, and lets the
+ * timeout start over if the request has waited for another command.
  */
 void kw_order_deadline_stop_clock(struct kw_request *req);
 void kw_order_deadline_restart_clock(struct kw_request *req);

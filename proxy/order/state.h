@@ -106,6 +106,7 @@ struct kw_order_entry {
     bool needs_multi : 1;      /* only MULTI tells its script's errors from rejections: see bundle.h */
     bool awaits_store : 1;     /* it is a push that the last pass has found behind a write that it must follow */
     bool is_clock_stopped : 1; /* its timeout is not running: see deadline.h */
+    bool is_clock_reset : 1;   /* and will start over */
     bool is_multikey : 1;      /* a node may reject it, but run a later request */
     bool is_follower : 1;      /* it was last sent with a tag, or after another member of a bundle */
     bool was_rejected : 1;     /* by the module, possibly only to keep it in order */

@@ -618,12 +618,22 @@ static bool is_hopeless(const struct kw_request *req) {
     return kw_order_outage_is_hopeless(req, &outage);
 }
 
+/* The timeout starts over once, when the earlier commands have finished. */
+static void check_oldest_clock(const struct kw_request *head) {
+    struct op *op = clients_op_of(head);
+    if (!is_split(op) || head != head->parent->group->parts[0]) return;
+    op->clock_resets += op->oldest_start_us && op->oldest_start_us != head->start_us;
+    op->oldest_start_us = head->start_us;
+    sim_check(op->clock_resets <= 1, op, "the timeout of a client's oldest command keeps starting over");
+}
+
 void driver_check_deadlines(void) {
     const struct kw_order_tables *tables = &sim.worker->order;
     uint64_t timeout_us = kw_request_timeout_us(sim.worker);
     for (unsigned i = 0; i < sim.link_count; i++) check_link(sim.links[i], timeout_us);
     batches_expire(timeout_us);
     for (uint32_t at = tables->waiting_count; at > 0; at--) {
+        check_oldest_clock(tables->waiting[at - 1]->order.head);
         for (struct kw_request *req = tables->waiting[at - 1]->order.head, *next; req; req = next) {
             next = req->order.next;
             if (!kw_order_deadline_applies(req)) continue;

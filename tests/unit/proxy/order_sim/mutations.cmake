@@ -42,6 +42,7 @@ kw_order_mutation(push_takes_fast_path arrival.c "kw_order_push_may_wait(queue, 
 kw_order_mutation(push_joins_bundle bundle.c "|| req->order.awaits_store" "")
 kw_order_mutation(strict_bundle_skips_request bundle.c "first->plan.slot) is_at_head = false" "first->plan.slot) is_at_head = true")
 kw_order_mutation(strict_transaction_overtakes txn.c "txn->follows_all = true" "txn->follows_all = false")
+kw_order_mutation(split_command_never_times_out deadline.c "kw_request_root(req) != kw_request_root(req->pipeline->order.head)" "true")
 kw_order_mutation(strict_request_times_out deadline.c "&& !req->order.is_clock_stopped" "")
 kw_order_mutation(restart_sees_later_write split_read.c "(later, &slots)) return true" "(later, &slots)) return false")
 

@@ -72,6 +72,8 @@ struct op {
     uint64_t node_runs[NODES];             /* of a durable broadcast: the run that each part's reply is from */
     uint64_t first_run, last_run;          /* the range of sim.effects of the runs that its reply is from */
     uint64_t lost_link_id;                 /* of a write that has failed after a report about that link; or 0 */
+    uint64_t oldest_start_us;              /* of its first request, when the timer last found it at the queue's head */
+    unsigned clock_resets;                 /* how often that has changed */
     uint64_t ran_us;                       /* when a node last ran it */
     uint64_t unconfirmed_run;              /* of the reply that it has kept, or that a coordinator will give */
     uint64_t unconfirmed_slot_runs[SLOTS]; /* the same, for the parts of a split read */
