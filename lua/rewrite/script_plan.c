@@ -202,8 +202,10 @@ static bool may_leave_slot(const struct kw_script_context *context, const struct
     if (may_be_refused(context, plan->flags)) return true;
     if (!(plan->flags & KW_SCRIPT_UNDECLARED_KEYS) || plan->stays_in_tags) return false;
     if (is_single_slot(context) || context->is_built_in) return false;
-    /* Without the module, a hash tag means what it does on Redis Cluster. */
-    return !context->lacks_module || !is_confined_by_tag(context);
+    if (!context->lacks_module) return true;
+    /* The node decides about a call such as SELECT, and a hash tag means what it does on Redis Cluster. */
+    bool names_other_keys = plan->flags & KW_SCRIPT_UNRELATED_KEYS || context->facts->extended_keys;
+    return names_other_keys && !is_confined_by_tag(context);
 }
 
 /* Returns true if the script stays on one node although its database spans several. */

@@ -377,7 +377,8 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
         call->plan.is_replaced = call->plan.marks_errors = !session->transaction;
         return KW_SCRIPT_READY;
     }
-    if (has_digest && !is_known && needs_fetch(worker, script) && !was_queried(session))
+    /* A replay starts over after each wait, so it would fetch forever. Its first run has already looked. */
+    if (has_digest && !is_known && needs_fetch(worker, script) && !was_queried(session) && !session->is_replaying)
         return wait_for(session, fetch(worker, script->name));
     if (script && script->is_function) {
         enum kw_script_readiness readiness = kw_scripting_function_list_await(call, is_known);

@@ -25,7 +25,7 @@ VICTIM = "-- name: victim\nreturn redis.call('GET', KEYS[1])"
 # Returns the elements that overflow, and the cells that are too narrow for their text.
 LAYOUT_FAULTS = """[
   ...[document.documentElement, ...document.querySelectorAll('section > div, .card')].filter((e) => e.scrollWidth > e.clientWidth + 1),
-  ...[...document.querySelectorAll('td')].filter((e) => e.clientWidth && e.clientWidth < 70 && e.innerText.length > 12),
+  ...[...document.querySelectorAll('td')].filter((e) => e.clientWidth && e.clientWidth < 70 && /.{13}/.test(e.innerText)),
 ].map((e) => `${e.closest('section')?.id} ${e.tagName}: ${e.innerText.slice(0, 40)}`)"""
 
 

@@ -148,6 +148,13 @@ class Replays(MovesTest):
         self.plain.pipeline([by_text, ("INCR", "app:2:a")])
         self.assert_same_keys()
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_transaction_with_unknown_scripts(self):
+        """The proxy looks up each digest in the metadata service, and must not do so forever."""
+        calls = [("EVALSHA", digit * 40, 1, "app:1:a") for digit in "ef"]
+        self.assert_like_plain_server([[("MULTI",), ("INCR", "app:1:a"), *calls, ("EXEC",)], [calls[0], ("INCR", "app:2:a")]])
+
     def test_large_arguments(self):
         """The proxy copies a short value, refers to its input for a longer one, and keeps the longest in pieces."""
         pipelines = []

@@ -127,6 +127,7 @@ class Differences(harness.ProxyTest):
         self.assertError(c("EVAL", "return redis.call('dbsize')", 1, keys[0]), "ERR A script that is confined")
         self.assertError(c("EVAL", "return redis.call('get', ARGV[1])", 1, keys[0], keys[1]), "ERR Script attempted to access a non local key")
         self.assertError(c("EVAL", "return redis.call('select', 1)", 0), "ERR SELECT is not allowed in cluster mode")
+        self.assertEqual(c("EVAL", "return redis.call('select', 0)", 0), b"OK")
 
     def test_publish_receiver_count(self):
         # Closing clients still count when a worker is chosen. Wait for them, so that each worker gets subscribers.
