@@ -24,6 +24,7 @@ if __name__ == "__main__":
 
 import harness
 import hosts
+import previous_release
 
 STATE = os.path.join(harness.REPO, "build-container")
 RELEASE = os.environ.get("KEYWAY_IMAGE_RELEASE", "trixie")
@@ -87,6 +88,19 @@ def image(server="redis"):
     if not (os.environ.get("KEYWAY_IMAGE_REUSE") and call("image", "exists", name).returncode == 0):
         arguments = ["--build-arg=" + text for text in ("BASE=" + BASE, "SERVER=" + server)]
         run("build", *BUILD_OPTIONS, *arguments, "-f", os.path.join(harness.REPO, "deploy/Containerfile"), "-t", name, harness.REPO)
+        run("image", "prune", "--force")
+    return name
+
+
+@functools.cache
+def previous_image():
+    """Builds the previous release's own Containerfile with its packages, and returns the image's name."""
+    if prepare():
+        raise unittest.SkipTest(prepare())
+    name, source = "localhost/keyway:%s-previous" % RELEASE, previous_release.SOURCE
+    if call("image", "exists", name).returncode != 0:
+        previous_release.build()
+        run("build", *BUILD_OPTIONS, "--build-arg=BASE=" + BASE, "--build-arg=PACKAGES=prebuilt", "-t", name, str(source))
         run("image", "prune", "--force")
     return name
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import pathlib
 import re
 import subprocess
 import textwrap
@@ -62,6 +63,22 @@ class TestTemplates(unittest.TestCase):
         ):
             self.assertIn(error, helm(["template"], values).stderr)
 
+    def test_proxies_are_never_newer_than_the_pinned_shards(self):
+        for values in ({}, {"image.tag": "0.3.1"}, {"image.tag": "latest", "image.repository": "registry.example:5000/keyway"}):
+            for tag in ("0.2.0", "v0.2.1-valkey"):
+                self.assertIn("--set shards.image.tag=", helm(["template"], {**values, "shards.image.tag": tag}).stderr)
+        for values in (
+            {"image.tag": "0.3.1", "shards.image.tag": "0.3.0"},
+            {"image.tag": "0.2.0", "shards.image.tag": "0.2.0"},
+            {"proxy.image.tag": "0.2.0", "shards.image.tag": "0.2.0"},
+            {"shards.image": {"repository": "our-own-image", "tag": "0.1.0"}},
+        ):
+            self.assertEqual(helm(["template"], values).stderr, "")
+
+    def test_values_of_the_previous_release_suffice(self):
+        """`helm upgrade --reuse-values` replaces the chart's defaults with those."""
+        self.assertEqual(helm(["template"], {"log": None, "proxy.image": None, "auth.statusPassword": None}).stderr, "")
+
     def test_directives_keep_their_values(self):
         config = {"coalesce-reads": True, "durable": 0, "maxclients": 1000000, "databases-spread": "", "family": ["a a:{*}", "b b:{*}"]}
         lines = [line.strip() for line in helm(["template"], {"proxy.config": config}).stdout.splitlines()]
@@ -117,3 +134,7 @@ class TestTemplates(unittest.TestCase):
         version = subprocess.check_output([harness.bin_path("keyway-proxy"), "--version"], text=True).split()[1]
         with open(os.path.join(CHART, "Chart.yaml")) as f:
             self.assertIn("appVersion: %s\n" % version.replace("+", "~").partition("~")[0], f.read())
+        script = pathlib.Path(CHART, "scripts/versions.sh").read_text()
+        for variable, header, name in (("interface", "version.h", "KW_INTERFACE"), ("module_version", "module_version.h", "KW_MODULE_VERSION")):
+            value = re.search(r"#define %s (\d+)" % name, pathlib.Path(harness.REPO, "base", header).read_text())[1]
+            self.assertIn("\n%s=%s\n" % (variable, value), script)

@@ -123,6 +123,14 @@ class TestScripts(unittest.TestCase):
         self.assertEqual(self.release.role(REDIS[1]), b"master")
         self.assertRegex(self.release.read(JOB, "-c", "set -- none; . ./node.sh; map_versions"), r"^\d+\n\d+\n$")
 
+    def test_pods_of_this_release_pass_the_checks_of_their_versions(self):
+        for action in ("wait", "check-migrations", "check-modules", "check-downgrade"):
+            self.assertEqual(self.release.run(JOB, "versions.sh", action), 0)
+        older = "set -- none; . ./versions.sh; interface=1000; are_upgraded %s"
+        self.assertIn("meta-0 to be upgraded", self.release.read(JOB, "-c", older % f"metadata_age {self.release.meta_port} $meta_hosts"))
+        self.assertIn("shard-1-0 to be upgraded", self.release.read(JOB, "-c", older % f"module_age {self.release.redis_port} $redis_hosts"))
+        self.assertIn("Remove shards.image", self.release.read(JOB, "-c", "set -- none; . ./versions.sh; interface=1000; check_modules"))
+
     def test_metadata_pod_is_needed_only_while_another_is_down(self):
         def is_needed():
             return self.release.run(META[0], "-c", "set -- none; . ./meta.sh; is_needed") == 0

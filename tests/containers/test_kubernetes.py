@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import datetime
 import itertools
 import json
 import os
@@ -88,8 +89,8 @@ def tls_secret(name, certificate):
 class Release:
     """An installation of the chart, which is removed with its volumes when the test class ends."""
 
-    def __init__(self, name, values, tls=None):
-        self.name, self.values, self.tls = name, dict(VALUES), tls
+    def __init__(self, name, values, tls=None, chart=kube.CHART):
+        self.name, self.values, self.tls, self.chart = name, dict(VALUES), tls, chart
         self.selector = "--selector=app.kubernetes.io/instance=" + name
         harness.add_cleanup(self.remove)
         self.upgrade(values)
@@ -107,7 +108,7 @@ class Release:
         return done.stdout + done.stderr if done.returncode else ""
 
     def try_upgrade(self, changes, *options):
-        return self.helm("upgrade", "--install", self.name, kube.CHART, *kube.settings({**self.values, **changes}), *options)
+        return self.helm("upgrade", "--install", self.name, self.chart, *kube.settings({**self.values, **changes}), *options)
 
     def upgrade(self, changes):
         error = self.try_upgrade(changes, "--wait", "--wait-for-jobs", "--timeout=10m")
@@ -204,6 +205,22 @@ class Release:
         with self.client() as c:
             assert c.ok("DEL", *written) == len(written) > 20
             assert sum(int(balance) for balance in c.ok("MGET", *accounts)) == 0
+        self.check()
+
+    def check_restore_from(self, log):
+        """Deletes the data, and restores it from the backup log."""
+        in_pod = ("exec", "deployment/%s-log" % self.name, "--", "keyway-cli")
+
+        def last_point():
+            return max(re.findall(r"\d{4}-\d\d-\d\dT[\d:.]+Z", kube.call("kubectl", *in_pod, "backup", "list", log).stdout), default="")
+
+        self.fill()
+        now = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        wait(lambda: last_point() > now, "a restore point in " + log)
+        moment = last_point()
+        with self.client() as c:
+            assert c.ok("DEL", *KEYS) == len(KEYS)
+        kubectl(*in_pod, "restore", log, "--until", moment, "--match", "key:*")
         self.check()
 
     def primary_pod(self):
@@ -413,6 +430,22 @@ class TestUpdates(ReleaseTest):
         wait(lambda: "OK" in kube.call("kubectl", "exec", "redis", "--", "redis-cli", "CLUSTER", "ADDSLOTSRANGE", "0", "16383").stdout, "Redis")
         Release("keyway-external", {**values, "proxy.replicas": 1}).fill()
         self.assertEqual(kubectl("exec", "redis", "--", "redis-cli", "GET", KEYS[0]).strip(), KEYS[0])
+
+
+class TestBackupLog(ReleaseTest):
+    VALUES = {"log.enabled": True, "log.remote": "offsite:/log/offsite", "log.rcloneSecret": "rclone", "tls.enabled": True}
+
+    @classmethod
+    def setUpClass(cls):
+        kube.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "rclone"}, "stringData": {"rclone.conf": "[offsite]\ntype = local\n"}})
+        super().setUpClass()
+
+    def test_keys_are_restored_to_a_moment(self):
+        with self.release.under_load():
+            kubectl("delete", "pod", name_of(self.release.primary_pod()), *map(name_of, self.release.pods("log")))
+            self.release.check()
+        for log in ("/log/keyway", self.VALUES["log.remote"]):
+            self.release.check_restore_from(log)
 
 
 class TestBackupAndTls(ReleaseTest):

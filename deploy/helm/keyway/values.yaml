@@ -74,6 +74,8 @@ securityContext:
 
 proxy:
   replicas: 2
+  # Overrides fields of `image`. Before a rollback to an older minor version, downgrade the proxies with this.
+  image: {}
   # How long a terminating proxy keeps serving while it is removed from the Service.
   drainSeconds: 10
   # How long it then waits for each of these in turn: holders of connection locks, open transactions and requests in flight.
@@ -117,7 +119,7 @@ shards:
   count: 3
   # Replicas per shard, in addition to the primary.
   replicas: 1
-  # Overrides fields of `image`. Pin the tag to upgrade Keyway without restarting the Redis nodes.
+  # Overrides fields of `image`. Pin the tag to install a patch release without restarting the Redis nodes.
   image: {}
   config:
     # Keep this well below the memory limit. Snapshots and replication need the rest.

@@ -51,6 +51,7 @@ check_passwords() {
     done
 }
 
+problem=$(sh /etc/keyway/versions.sh check-downgrade 2>&1) || reject "$problem"
 [ "$NEXT_TLS" = "$tls" ] ||
     reject "Pods with TLS cannot communicate with pods without it. To change tls.enabled, restore a backup into a new release."
 if [ "$EVENT" = rollback ]; then

@@ -7,6 +7,7 @@ set -eu
 rm -rf "$TMPDIR"
 mkdir -m 700 "$TMPDIR"
 
+sh /etc/keyway/versions.sh wait
 # The setup Job creates the cluster only once this pod is running.
 until keyway-cli shard list >/dev/null; do sleep 2; done
 exec keyway-cli backup follow "$@"

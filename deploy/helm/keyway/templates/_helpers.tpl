@@ -63,6 +63,32 @@ app.kubernetes.io/component: {{ . }}
     helm.sh/chart: {{ printf "%s-%s" $.Chart.Name $.Chart.Version | replace "+" "_" }}
 {{- end -}}
 
+{{/* The name of a component's image. Takes (list $ COMPONENT). */}}
+{{- define "keyway.image" -}}
+{{- $ := index . 0 -}}
+{{- $image := merge (deepCopy (default dict (index $.Values (index . 1)).image)) $.Values.image -}}
+{{- printf "%s:%s" $image.repository (default $.Chart.AppVersion $image.tag | toString) -}}
+{{- end -}}
+
+{{/* Whether a Deployment or a StatefulSet has finished its rollout, as "true" or "false". Takes the object. */}}
+{{- define "keyway.isRolledOut" -}}
+{{- and (eq (int .status.observedGeneration) (int .metadata.generation)) (eq (int .status.updatedReplicas) (int .status.replicas)) -}}
+{{- end -}}
+
+{{/* Whether the Redis nodes keep the module that they have, as "true" or "false". Those of an external cluster always do. */}}
+{{- define "keyway.keepsModules" -}}
+{{- $keeps := true -}}
+{{- range $index := until (ternary (int .Values.shards.count) 0 .Values.shards.enabled) -}}
+{{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-shard-%d" (include "keyway.name" $) (add1 $index)) -}}
+{{- $hasImage := eq (first .spec.template.spec.containers).image (include "keyway.image" (list $ "shards")) -}}
+{{- $keeps = and $keeps $hasImage (eq (include "keyway.isRolledOut" .) "true") -}}
+{{- else -}}
+{{- $keeps = and $keeps (gt $index 0) -}}
+{{- end -}}
+{{- end -}}
+{{- $keeps -}}
+{{- end -}}
+
 {{/*
 A pod template with one container. Takes a dict:
   root, component   The root context, and the key of the component's values
@@ -76,7 +102,6 @@ A pod template with one container. Takes a dict:
 {{- $ := .root -}}
 {{- $component := list $ .component -}}
 {{- $values := index $.Values .component -}}
-{{- $image := merge (deepCopy (default dict $values.image)) $.Values.image -}}
 {{- $optional := default false .optional -}}
 {{- $volumes := dict "/etc/keyway" (dict "name" "config" "configMap" (dict "name" (include "keyway.name" $) "optional" $optional)) -}}
 {{- if $.Values.tls.enabled -}}
@@ -105,8 +130,8 @@ spec:
   {{- default "" .pod | nindent 2 }}
   containers:
     - name: {{ ternary "redis" .component (eq .component "shards") }}
-      image: {{ printf "%s:%s" $image.repository (default $.Chart.AppVersion $image.tag | toString) | quote }}
-      imagePullPolicy: {{ $image.pullPolicy }}
+      image: {{ include "keyway.image" $component | quote }}
+      imagePullPolicy: {{ default $.Values.image.pullPolicy ($values.image).pullPolicy }}
       args: {{ toJson .args }}
       securityContext: {{ toJson $.Values.securityContext }}
       resources: {{ toJson $values.resources }}

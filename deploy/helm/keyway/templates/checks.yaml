@@ -30,14 +30,23 @@
 {{- end }}
 {{- end }}
 
+{{- /* A proxy rejects the module of an older release. If the tags do not show the versions, scripts/versions.sh asks the nodes. */}}
+{{- $pattern := `^(.*):v?(\d+\.\d+)\.\d+[^:/]*$` }}
+{{- $proxyImage := include "keyway.image" (list . "proxy") }}
+{{- $shardImage := include "keyway.image" (list . "shards") }}
+{{- if and .Values.shards.enabled (regexMatch $pattern $shardImage) (hasPrefix (regexReplaceAll $pattern $shardImage "${1}:") $proxyImage) }}
+{{- $proxyRelease := regexReplaceAll $pattern (ternary $proxyImage (print ":" .Chart.AppVersion) (regexMatch $pattern $proxyImage)) "${2}" }}
+{{- if semverCompare (print "<" $proxyRelease ".0") (regexReplaceAll $pattern $shardImage "${2}.0") }}
+{{- fail (printf "Nothing was changed. shards.image pins the Redis pods to %s, whose module the proxies of %s reject. Remove shards.image.tag from your values, or run the upgrade with --set shards.image.tag=%s. The Redis pods then restart one at a time in each shard." $shardImage $proxyRelease (last (splitList ":" $proxyImage))) }}
+{{- end }}
+{{- end }}
+
 {{- range $kind := list "StatefulSet" "Deployment" }}
 {{- range $workload := (lookup "apps/v1" $kind $.Release.Namespace "").items }}
 {{- $labels := default dict $workload.metadata.labels }}
 {{- if and (eq (get $labels "app.kubernetes.io/name") "keyway") (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) }}
 
-{{- $status := $workload.status }}
-{{- $isCurrent := and (eq (int $status.observedGeneration) (int $workload.metadata.generation)) (eq (int $status.updatedReplicas) (int $status.replicas)) }}
-{{- if and $.Values.auth.continuesRotation (not $isCurrent) }}
+{{- if and $.Values.auth.continuesRotation (ne (include "keyway.isRolledOut" $workload) "true") }}
 {{- fail (printf "The previous step of the password rotation has not reached all pods of %s. Wait for its rollout, and try again." $workload.metadata.name) }}
 {{- end }}
 

@@ -1,4 +1,5 @@
-{{- if .Values.log.enabled }}
+{{- /* `helm upgrade --reuse-values` from 0.2 has no such values. */}}
+{{- if (.Values.log).enabled }}
 {{- $values := .Values.log }}
 {{- $claim := default (printf "%s-log" (include "keyway.name" .)) $values.existingClaim }}
 {{- $volumes := dict "/log" (dict "name" "log" "persistentVolumeClaim" (dict "claimName" $claim)) }}

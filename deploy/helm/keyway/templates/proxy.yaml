@@ -44,14 +44,18 @@ spec:
   {{- if not (kindIs "invalid" $values.replicas) }}
   replicas: {{ $values.replicas }}
   {{- end }}
+  # New proxies wait until the other pods are upgraded.
+  progressDeadlineSeconds: {{ int .Values.setup.timeoutSeconds }}
   strategy:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
   selector:
     matchLabels: {{- $selector | nindent 6 }}
+  {{- $wait := fromYaml (include "keyway.podTemplate" (dict "root" . "component" "proxy" "args" (list "sh" "/etc/keyway/versions.sh" "wait"))) }}
+  {{- $wait = set (first $wait.spec.containers) "name" "versions" }}
   # The proxy drains on SIGTERM, so it needs no preStop hook.
   template: {{- include "keyway.podTemplate" (dict
     "root" . "component" "proxy" "selector" $selector "volumes" $volumes
     "args" (list "sh" "/etc/keyway/proxy.sh")
     "env" (ternary dict (dict "KEYWAY_PROTECTED_MODE" "no") .Values.auth.requireClientPassword)
-    "pod" (printf "terminationGracePeriodSeconds: %d" (add $values.drainSeconds (mul 3 $values.shutdownSeconds) 10))
+    "pod" (printf "initContainers: [%s]\nterminationGracePeriodSeconds: %d" (toJson $wait) (add $values.drainSeconds (mul 3 $values.shutdownSeconds) 10))
     "container" (include "keyway.proxyContainer" .)) | nindent 4 }}

@@ -31,12 +31,15 @@ spec:
   "NEXT_STORAGE" (include "keyway.storage" .)
   "NEXT_PASSWORDS_USED" (include "keyway.fingerprints" (list . false))
   "NEXT_PASSWORDS_ACCEPTED" (include "keyway.fingerprints" (list . true)) }}
-{{- /* guard.sh is that of the installed revision, so a check that this release adds has to be in the command. */}}
-{{- $atomic := `if keyway-cli ops --json 2>/dev/null | grep -q atomic=yes; then
-  echo 'Nothing was changed. A slot migration with --atomic is running, and the new version cannot finish it. Wait for it, or run "keyway-cli ops cancel".' >&2
-  exit 1
-fi
-` }}
+{{- /* guard.sh is that of the installed revision, so the checks that this release adds have to be in the command. */}}
+{{- $checks := "check-migrations" }}
+{{- if and (eq (include "keyway.keepsModules" .) "true") (eq (include "keyway.image" (list . "proxy")) (include "keyway.image" (list . "setup"))) }}
+{{- $checks = print $checks " check-modules" }}
+{{- end }}
+{{- $added := printf `for check in %s; do
+  problem=$(sh -c "$1" versions.sh $check 2>&1) || { echo "Nothing was changed. $problem" >&2; exit 1; }
+done
+` $checks }}
 {{- range $event := list "upgrade" "rollback" }}
 ---
 apiVersion: batch/v1
@@ -52,5 +55,6 @@ spec:
   ttlSecondsAfterFinished: 3600
   template: {{- include "keyway.podTemplate" (dict
     "root" $ "component" "setup" "optional" true "env" (merge (dict "EVENT" $event) $next) "pod" "restartPolicy: Never"
-    "args" (list "sh" "-c" (print (ternary $atomic "" (eq $event "upgrade")) "[ ! -e /etc/keyway/guard.sh ] || . /etc/keyway/guard.sh"))) | nindent 4 }}
+    "args" (list "sh" "-c" (print "[ -e /etc/keyway/guard.sh ] || exit 0\n" (ternary $added "" (eq $event "upgrade")) ". /etc/keyway/guard.sh")
+      "hook" ($.Files.Get "scripts/versions.sh"))) | nindent 4 }}
 {{- end }}
