@@ -96,7 +96,9 @@ def application(*more_workloads):
         yield load
         wait_healthy()
         load.wait_for_progress()
-        print("        %s, longest wait: %.2f s, duration: %d s" % (load.finish(), load.longest_wait_s, time.monotonic() - began))
+        counts = load.finish()
+        print("        %s, longest wait: %.2f s, duration: %d s" % (counts, load.longest_wait_s, time.monotonic() - began))
+        assert counts["lost"] == 0
 
 
 @contextlib.contextmanager
@@ -143,6 +145,23 @@ def install():
     assert_setting("channels-spread", "one")
 
 
+def set_guarantees():
+    """test_rolling_upgrade.py checks their effect. Here, no package or playbook may drop them."""
+    assert tls_redis("KEYWAY", "CONFIG", "SET", "mset-atomic", "yes") == "OK"
+    assert tls_redis("ACL", "SETUSER", "billing", "on", "consistency=strict", "durable=in-sync") == "OK"
+    assert tls_redis("KEYWAY", "FAMILY", "SET", "jobs", "job:*", "durable", "in-sync") == "OK"
+    assert_setting("mset-atomic", "yes")
+    assert_guarantees()
+
+
+def assert_guarantees():
+    for host in HOSTS:
+        (user,) = [line for line in tls_redis("ACL", "LIST", host=host).splitlines() if line.startswith("user billing ")]
+        assert {"consistency=strict", "durable=in-sync"} <= set(user.split())
+        assert "in-sync" in tls_redis("KEYWAY", "FAMILY", "LIST", host=host)
+    assert on_metadata_leader("KEYWAY", "GET", "config", "mset-atomic").split()[0] == "yes"
+
+
 def assert_playbook_stops(message, *args):
     def state():
         script = """md5sum /usr/bin/keyway-* /usr/lib/keyway/* /var/cache/keyway/*
@@ -172,7 +191,9 @@ def upgrade():
         assert_all_run(NEW)
         play("site.yml")
     assert_layout()
+    assert_guarantees()
     assert status()["metadata"]["format_level"] == 1, "the guide's rollback needs the old format level"
+    wait_for(lambda: any(name.endswith(".seg") for name in sudo(H1, "ls /var/backups/keyway-log").split()), "the backup log, which site.yml has started")
     sudo(H1, "keyway-cli backup verify /var/backups/before-upgrade")
 
 
@@ -183,12 +204,13 @@ def change_users():
 
 def roll_back():
     def downgrade(host, *packages):
-        sudo(host, "apt-get install -y --allow-downgrades " + " ".join("%s/%s_*.deb" % (OLD_PACKAGES, name) for name in packages))
+        sudo(host, "apt-get install -y --allow-downgrades -o Dpkg::Options::=--force-confold " + " ".join("%s/%s_*.deb" % (OLD_PACKAGES, name) for name in packages))
 
     def wait_settled():
         wait_for(lambda: (report := status()).get("state") == "healthy" and not report["warnings"] and not report["operations"], "a settled cluster")
 
     with long_held_lock(), application("arq"):
+        sudo(H1, "systemctl disable --now keyway-backup-log && keyway-cli backup unfollow")
         for host in HOSTS:
             downgrade(host, "keyway-proxy")
         for host in HOSTS:
@@ -206,6 +228,7 @@ def roll_back():
         wait_settled()
         assert_all_run(OLD)
     assert "after-upgrade" in tls_redis("ACL", "USERS")
+    assert_guarantees()
     doctor()
 
 
@@ -216,17 +239,23 @@ def finalize():
         play("finalize_upgrade.yml", "-e", "end_rollback=yes")
     assert status()["metadata"]["format_level"] == 2
     assert "upgrade-not-finalized" not in doctor()
+    assert_guarantees()
 
 
 def upgrade_with_crash():
-    """The primary of shard 3 still has the old module when it dies, and its replica on h1 already has the new one."""
+    """The primary of shard 3 still has the old module when it dies, and its replica on h1 already has the new one.
+
+    The operator has chosen durable writes and strict order, so the old proxies may lose no write either.
+    """
     unit = node_unit(3)
 
     def has_failed_over():
         return "%s:6382" % H1.address in [shard["address"] for shard in status().get("shards", [])]
 
-    assert tls_redis("KEYWAY", "CONFIG", "SET", "channels-spread", "all") == "OK"
-    assert_setting("channels-spread", "all")
+    settings = {"channels-spread": "all", "durable": "in-sync", "consistency": "strict"}
+    for name, value in settings.items():
+        assert tls_redis("KEYWAY", "CONFIG", "SET", name, value) == "OK"
+        assert_setting(name, value)
     with long_held_lock(), application() as load:
         with added_lines(H3, "/run/systemd/system/%s.service.d/stay-down.conf" % unit, "[Service]", "Restart=no"):
             with playing("rolling_upgrade.yml") as playbook:
@@ -235,7 +264,7 @@ def upgrade_with_crash():
                 releases = [running_release(*process) for process in ((H3, unit), (H1, unit), (H1, "keyway-meta"), (H1, "keyway-proxy"))]
                 assert releases == [OLD, NEW, NEW, OLD] and not has_failed_over()
                 pid = H3.unit_property(unit, "MainPID")
-                with load.crash(lambda: hosts.run(*H3.inside("kill", "-KILL", pid))):
+                with load.crash(lambda: hosts.run(*H3.inside("kill", "-KILL", pid)), drops_messages=True):
                     wait_for(has_failed_over, "the primary to be replaced")
                 load.wait_for_progress()
                 output = playbook.communicate()[0]
@@ -245,7 +274,8 @@ def upgrade_with_crash():
         assert_all_run(NEW)
         play("site.yml")
     assert_layout()
-    assert_setting("channels-spread", "all")
+    for name, value in settings.items():
+        assert_setting(name, value)
     doctor()
 
 
@@ -260,7 +290,8 @@ def completed_steps():
 
 
 class TestUpgrade:
-    @pytest.mark.parametrize("step", [install, removed_setting_in_inventory, removed_setting_on_last_host, upgrade, change_users, roll_back, finalize])
+    @pytest.mark.parametrize("step", [install, removed_setting_in_inventory, removed_setting_on_last_host, set_guarantees, upgrade, change_users,
+                                      roll_back, finalize])  # fmt: skip
     def test_step(self, step, completed_steps):
         run_step(step, completed_steps)
 

@@ -125,6 +125,7 @@ class ApplicationLoad:
         self.longest_wait_s = 0
         self.workloads = {name: WORKLOADS[name](self, name) for name in workloads if name != "arq"}
         self._counts, self._counts_lock = collections.Counter(resent=0, errors=0, lost=0), threading.Lock()
+        self.crash_drops_messages = False
         self._crash_began = self._crash_killed = self._crash_ended = math.inf
         self._stop, self._threads = threading.Event(), []
         harness.add_cleanup(self._stop.set)
@@ -144,9 +145,13 @@ class ApplicationLoad:
         self._assert_no_failures()
 
     @contextlib.contextmanager
-    def crash(self, kill):
-        """Calls `kill` to crash a primary. The block must wait for the failover. A load supports one crash, and none with arq."""
+    def crash(self, kill, drops_messages=False):
+        """Calls `kill` to crash a primary. The block must wait for the failover. A load supports one crash, and none with arq.
+
+        Pass `drops_messages` for proxies of 0.2, which keep a subscriber connected although it has missed messages in flight.
+        """
         assert self._crash_began == math.inf and not self._arq
+        self.crash_drops_messages = drops_messages
         self._crash_began = time.monotonic()
         kill()
         self._crash_killed = time.monotonic()

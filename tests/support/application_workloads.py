@@ -241,7 +241,7 @@ class Subscriber:
     def subscribe(self):
         self.connection.pipeline([("SUBSCRIBE", channel) for channel in self.channels])
         self.latest = dict.fromkeys(self.channels, -1)
-        self.optional = set()  # the messages whose PUBLISH has failed
+        self.optional = set()  # the messages whose PUBLISH has failed, or that the crash may have dropped
 
     def expect(self, number, span, failed=()):
         self.optional |= {(channel, number) for channel in failed}
@@ -261,6 +261,9 @@ class Subscriber:
                 self.subscribe()
                 return
             except socket.timeout:
+                if self.load.crash_drops_messages and self.load.is_disturbed(span):
+                    self.optional |= missing
+                    return
                 assert time.monotonic() < deadline, "a subscriber has missed %r" % missing
 
     def receive(self, channel, number, missing):

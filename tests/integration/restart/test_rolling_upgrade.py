@@ -3,6 +3,8 @@ Upgrades a cluster from the previous release under load, and rolls it back. KEYW
 keyway-proxy, keyway-meta, keyway-cli and keyway.so. No client may get an error, lose its connection or miss a message.
 """
 
+import contextlib
+import functools
 import itertools
 import os
 import random
@@ -29,7 +31,7 @@ CAPPED = "redis.call('LPUSH', KEYS[2], 1) redis.call('LTRIM', KEYS[2], 0, 2) ret
 
 
 @pytest.mark.previous_release
-class RollingUpgrade(unittest.TestCase):
+class UpgradeTest(unittest.TestCase):
     TEST_TIMEOUT = 1800  # The clients compete for three slots, so each step takes a minute on a busy host.
 
     def setUp(self):
@@ -43,13 +45,11 @@ class RollingUpgrade(unittest.TestCase):
         with self.proxies[0].client() as c:
             for key in self.keys("large"):  # so that the slots stay on different shards
                 c.ok("SETRANGE", key, 600000, "x")
-            for key in self.keys("watched"):
-                c.ok("SET", key, 0, "PXAT", EXPIRY_MS)
-            self.token = c.ok("LOCK", "ACQUIRE", "job", "OWNER", "me", "PX", 3600000)
+            clients = self.prepare(c)
         self.stop, self.rounds, self.workers = threading.Event(), {}, []
         self.last_keys = {}
         self.addCleanup(self.stop_load)
-        for client, proxy in itertools.product((self.watch, self.window, self.bucket, self.pipelines, self.fenced, self.publish, self.users), self.proxies):
+        for client, proxy in itertools.product(clients, self.proxies):
             self.rounds[client, proxy] = 0
             self.workers.append(harness.Worker(self.run_client, client, proxy))
         self.wait_for_load()
@@ -65,6 +65,13 @@ class RollingUpgrade(unittest.TestCase):
 
     def keys(self, name):
         return [self.cluster.key(shard, name) for shard in range(SHARDS)]
+
+    def prepare(self, c):
+        """Runs on the previous release, and returns the clients."""
+        for key in self.keys("watched"):
+            c.ok("SET", key, 0, "PXAT", EXPIRY_MS)
+        self.token = c.ok("LOCK", "ACQUIRE", "job", "OWNER", "me", "PX", 3600000)
+        return self.watch, self.window, self.bucket, self.pipelines, self.fenced, self.publish, self.users
 
     # ---- the clients, which yield whether a round has succeeded
 
@@ -167,12 +174,15 @@ class RollingUpgrade(unittest.TestCase):
         wait_until(lambda: harness.replicas_online(self.cluster.nodes) == SHARDS, 60, "the replica to reconnect")
         self.meta.wait_in_sync()
 
+    def fail_over(self, primary):
+        wait_until(lambda: self.meta.leader().keyway("FAILOVER", primary.addr), 60, "a planned failover")
+
     def install_modules(self, programs):
         for shard in range(SHARDS):
             self.migrate(shard)
             primary = self.cluster.primary_of(shard)
             self.restart_replica(*self.cluster.replicas_of(primary, at=primary), programs)
-            wait_until(lambda: self.meta.leader().keyway("FAILOVER", primary.addr), 60, "a planned failover")
+            self.fail_over(primary)
             self.wait_for_load()
             self.restart_replica(primary, programs)
 
@@ -201,6 +211,8 @@ class RollingUpgrade(unittest.TestCase):
             wait_until(lambda new=proxy: (new.info()["durable"], new.info()["shards_protected"]) == ("auto", str(SHARDS)), 60, "the new default")
         self.assertEqual(self.meta.leader().status()["format_level"], 1)
 
+
+class RollingUpgrade(UpgradeTest):
     def take_snapshots(self):
         """Large changes of the users make every node take a snapshot, and leave entries after it."""
         before = {node: node.info()["snapshot_index"] for node in self.meta.nodes}
@@ -245,3 +257,139 @@ class RollingUpgrade(unittest.TestCase):
             meta.leader().keyway("RESTORE", backup, "MERGE")
             for name in self.last_keys:
                 self.assertIn(b"user %s " % name.encode(), meta.leader().keyway("GET", "users", "of-all-proxies"))
+
+
+class GuaranteeTest(UpgradeTest):
+    """What an operator has set in the previous release must hold at every moment of the upgrade and of its rollback.
+
+    Each probe pauses some nodes, so that a proxy without the guarantee would give itself away. It first has to find that fault on the
+    previous release, before anything is set. The writer and the reader use different proxies, and therefore both versions in turn.
+    """
+
+    PAUSE_MS = 100
+    USER = ("on", ">secret", "~*", "+@all")
+    SETTINGS = ()  # commands
+    PROBES = ()  # the method, the user and the prefix of the keys
+
+    def prepare(self, c):
+        self.turn = threading.Lock()  # The probes take turns, because one's pause would hide another's fault.
+        self.are_replicas_in_sync = threading.Lock()
+        self.numbers = itertools.count(1)
+        with self.proxies[1].client() as reader:
+            for probe in (self.is_ordered, self.is_atomic, self.is_durable):
+                wait_until(lambda probe=probe: not probe(c, reader, "control"), 60, probe.__name__ + " to fail without a guarantee")
+        for command in self.SETTINGS:
+            c.ok(*command)
+        with self.proxies[1].client() as other:
+            c.ok("ACL", "SETUSER", "last", "on")
+            wait_until(lambda: b"last" in other.ok("ACL", "USERS"), 60, "the other proxy to have the settings")
+        return [self.probe]
+
+    def pause(self, nodes):
+        for node in nodes:
+            with contextlib.suppress(OSError, harness.ConnectionClosed):  # It may be restarting.
+                node("CLIENT", "PAUSE", self.PAUSE_MS, "WRITE")
+
+    def is_first_key_current(self, writer, reader, prefix, write, read):
+        """Delays the write to the first key. A reader that sees the write to the second one must see both."""
+        number, keys = next(self.numbers), [prefix + key for key in self.keys("pair")[:2]]
+        self.pause([self.primaries[0]])
+        commands = write(keys, number)
+        writer.send(b"".join(harness.encode(*command) for command in commands))
+        time.sleep(self.PAUSE_MS / 4000)
+        first, second = (int(value or 0) for value in read(reader, keys))
+        self.assertEqual(writer.read_n(len(commands)), [b"OK"] * len(commands))
+        return first >= second
+
+    def is_ordered(self, writer, reader, prefix):
+        return self.is_first_key_current(writer, reader, prefix, lambda keys, number: [("SET", key, number) for key in keys],
+                                         lambda c, keys: reversed([c.ok("GET", key) for key in reversed(keys)]))  # fmt: skip
+
+    def is_atomic(self, writer, reader, prefix):
+        return self.is_first_key_current(writer, reader, prefix, lambda keys, number: [("MSET", keys[0], number, keys[1], number)],
+                                         lambda c, keys: c.ok("MGET", *keys))  # fmt: skip
+
+    def is_durable(self, writer, _, prefix):
+        """A family may store the key under another name, and in any slot."""
+        name = "written-%d" % next(self.numbers)
+        with self.are_replicas_in_sync:
+            replicas = [node for node in self.cluster.nodes if node not in self.primaries]
+            self.pause(replicas)
+            writer.ok("SET", prefix + name, 1)
+            return any(node("KEYS", "*" + name) for node in replicas)
+
+    @functools.cached_property
+    def primaries(self):
+        return [self.cluster.primary_of(shard) for shard in range(SHARDS)]
+
+    def probe(self, _, proxy):
+        (other,) = set(self.proxies) - {proxy}
+        with contextlib.ExitStack() as stack:
+            clients = {
+                user: [stack.enter_context(each.client(timeout=60, user=user, password="secret")) for each in (proxy, other)]
+                for user in {user for _, user, _ in self.PROBES}
+            }
+            for name, user, prefix in itertools.cycle(self.PROBES):
+                with self.turn:
+                    self.assertTrue(getattr(self, name)(*clients[user], prefix), f"{name} has failed for the user {user} and the keys {prefix}*")
+                yield True
+
+    def restart_replica(self, node, programs):
+        with self.are_replicas_in_sync:
+            super().restart_replica(node, programs)
+
+    def fail_over(self, primary):
+        with self.are_replicas_in_sync:
+            shard = self.primaries.index(primary)
+            super().fail_over(primary)
+            wait_until(lambda: self.cluster.primary_of(shard) is not primary and not self.meta.leader().keyway("OPS"), 60, "the new primary")
+            self.primaries[shard] = self.cluster.primary_of(shard)
+            wait_until(lambda: harness.replicas_online(self.cluster.nodes) == SHARDS, 60, "the old primary to become a replica")
+            self.meta.wait_in_sync()
+
+    def migrate(self, shard):
+        """The other tests cover migrations between the versions."""
+
+    def upgrade_and_roll_back(self):
+        self.install_metadata_nodes(CURRENT)
+        self.install_modules(CURRENT)
+        self.install_proxies(CURRENT)
+        self.install_proxies(PREVIOUS)
+        self.install_modules(PREVIOUS)
+        self.install_metadata_nodes(PREVIOUS)
+        self.stop_load()
+
+
+class GuaranteesOfTheCluster(GuaranteeTest):
+    SETTINGS = (
+        ("KEYWAY", "CONFIG", "SET", "consistency", "strict"),
+        ("KEYWAY", "CONFIG", "SET", "durable", "in-sync"),
+        ("ACL", "SETUSER", "app", *GuaranteeTest.USER),
+        # In 0.2, these rules add nothing to the cluster's settings. They must not become a way to opt out.
+        ("ACL", "SETUSER", "cache", *GuaranteeTest.USER, "durable=0", "consistency=default"),
+    )
+    PROBES = tuple(itertools.product(("is_ordered", "is_atomic", "is_durable"), ("app", "cache"), [""]))
+
+    def test_upgrade_and_roll_back(self):
+        self.upgrade_and_roll_back()
+
+
+class GuaranteesOfUsersAndFamilies(GuaranteeTest):
+    SETTINGS = (
+        ("KEYWAY", "CONFIG", "SET", "durable", 0),
+        ("KEYWAY", "CONFIG", "SET", "mset-atomic", "yes"),
+        ("KEYWAY", "FAMILY", "SET", "jobs", "job:*", "durable", "in-sync"),
+        ("ACL", "SETUSER", "app", *GuaranteeTest.USER),
+        ("ACL", "SETUSER", "billing", *GuaranteeTest.USER, "consistency=strict"),
+        ("ACL", "SETUSER", "worker", *GuaranteeTest.USER, "durable=in-sync"),
+    )
+    PROBES = (
+        ("is_atomic", "app", ""),
+        ("is_durable", "app", "job:"),
+        ("is_ordered", "billing", ""),
+        ("is_atomic", "billing", ""),
+        ("is_durable", "worker", ""),
+    )
+
+    def test_upgrade_and_roll_back(self):
+        self.upgrade_and_roll_back()
