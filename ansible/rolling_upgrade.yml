@@ -87,6 +87,16 @@
         name: keyway_proxy
         tasks_from: upgrade
 
+- name: Upgrade the follower of the backup log
+  hosts: keyway_meta:keyway_shards:keyway_proxies
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Restart the follower
+      ansible.builtin.include_role:
+        name: keyway_operations
+        tasks_from: upgrade_log
+
 - name: Verify that the cluster is healthy
   hosts: keyway_meta[0]
   become: true

@@ -3,6 +3,7 @@ The layout of ansible/inventory.three-hosts.yml on real systemd hosts (hosts.py)
 proxy on each host. The playbooks run from the installed collection. The steps build on each other and run in order.
 """
 
+import datetime
 import json
 import re
 import shutil
@@ -22,6 +23,7 @@ pytestmark = [pytest.mark.packages, pytest.mark.slow, pytest.mark.timing, pytest
 HOSTS = [hosts.Host("h%d" % n) for n in (1, 2, 3)]
 PRIMARIES = {"%s:%d" % (host.address, 6379 + host.number) for host in HOSTS}
 NEXT_VALKEY = "99.0.0-1"  # the same programs, repackaged
+LOG, LOG_REMOTE, WITH_RCLONE = "/var/backups/keyway-log", "offsite:/srv/offsite/log", "RCLONE_CONFIG=/etc/keyway-rclone.conf"
 SITE, UPGRADE, RESTORE, ROTATE = ("keyway.keyway." + name for name in ("site", "rolling_upgrade", "restore", "rotate_secrets"))
 
 
@@ -72,6 +74,17 @@ def assert_tools_work():
     (now,) = query("vector(time())")
     assert_cli_needs_no_options()
     wait_for(lambda: query("keyway_ready and timestamp(keyway_ready) > %f" % now) == [1] * 6, "Prometheus to scrape every process")
+
+
+def moment_in_log():
+    """Returns a time after all writes so far, at which the uploaded log has a restore point."""
+
+    def uploaded_until():
+        return max(re.findall(r"\d{4}-\d\d-\d\dT[\d:.]+Z", sudo(HOSTS[0], f"{WITH_RCLONE} keyway-cli backup list {LOG_REMOTE} || true")), default="")
+
+    now = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    wait_for(lambda: uploaded_until() > now, "the upload of a restore point")
+    return uploaded_until()
 
 
 def install():
@@ -149,8 +162,10 @@ def crash_host():
 
 def upgrade_keyway():
     versions, proxies = valkey_versions(), on_all("keyway-proxy", "MainPID")
+    follower = HOSTS[0].unit_property("keyway-backup-log", "MainPID")
     write_inventory(keyway_packages=str(hosts.repackage(hosts.KEYWAY_PACKAGES.glob("*.deb"), "newer", "{}+newer")))
     play(UPGRADE)
+    assert HOSTS[0].unit_property("keyway-backup-log", "MainPID") not in ("0", follower)
     assert valkey_versions() == versions and all_differ(proxies, on_all("keyway-proxy", "MainPID"))
     assert_layout()
 
@@ -169,6 +184,28 @@ def upgrade_valkey_and_drain():
     assert_layout()
 
 
+def restore_to_a_moment():
+    """Follows docs/operate/undo.md and point-in-time.md. The log has been through a lost host and two upgrades."""
+    proxy, keys = {"host": HOSTS[0].address}, ["cart:%d" % number for number in range(9)]
+
+    def fill(value):
+        assert redis("MSET", *(word for key in keys for word in (key, value)), **proxy) == "OK"
+
+    fill("first")
+    first = moment_in_log()
+    fill("second")
+    second = moment_in_log()
+    assert redis("DEL", *keys, **proxy) == str(len(keys))
+    assert redis("SET", "later", 1, **proxy) == "OK"
+    sudo(HOSTS[0], f"keyway-cli restore {LOG} --until {second} --match 'cart:*'")
+    assert redis("MGET", *keys, "later", **proxy).split() == ["second"] * len(keys) + ["1"]
+    sudo(HOSTS[0], f"{WITH_RCLONE} keyway-cli restore {LOG_REMOTE} --until {first} --replace")
+    assert redis("MGET", *keys, "later", **proxy).split() == ["first"] * len(keys)
+    moment_in_log()
+    sudo(HOSTS[0], f"keyway-cli backup verify {LOG}")
+    assert HOSTS[0].unit_property("keyway-backup-log", "NRestarts") == "0"
+
+
 def back_up_and_restore():
     backup, proxy = hosts.STATE / "backup", {"host": HOSTS[0].address}
     shutil.rmtree(backup, ignore_errors=True)
@@ -182,6 +219,7 @@ def back_up_and_restore():
     assert_tools_work()
     assert len(query("keyway_meta_backup_age_seconds < 900")) == 3
     assert HOSTS[0].unit_property("keyway-backup.timer", "ActiveState") == "active"
+    moment_in_log()
 
 
 def rotate():
@@ -192,6 +230,7 @@ def rotate():
     wait_healthy()
     assert_tools_work()
     sudo(HOSTS[0], "systemctl start keyway-backup")
+    moment_in_log()
 
 
 STEPS = {
@@ -202,6 +241,7 @@ STEPS = {
     "host_crash_and_reboot": under_load(crash_host, sudden=True),
     "upgrade_keyway_only": under_load(upgrade_keyway, stay_connected=True),
     "upgrade_valkey_and_drain": under_load(upgrade_valkey_and_drain),
+    "restore_to_a_moment": restore_to_a_moment,
     "backup_and_restore": back_up_and_restore,
     "rotate_credentials": rotate,
 }
