@@ -62,6 +62,7 @@ PLANNED = "tests/integration/failover/test_planned_failover.py"
 HISTORIES = "tests/integration/txn/test_strict_histories.py"
 IMAGE = "tests/containers/test_image.py"
 PORTABLE = "tests/build/test_portable.py"
+OUTSIDE = "tests/build/test_outside_checkout.py"
 PREVIOUS_RELEASE = "tests/support/previous_release.py"
 ARM64 = "tools/arm64.sh"
 # The tests of atomic migration choose their own servers, so another server would only repeat them.
@@ -185,7 +186,7 @@ deployment("reboot", "Rolling reboots with TLS under load", [*ANSIBLE, "cli/mana
            f"{TEST} tests/hosts/test_reboot.py")  # fmt: skip
 deployment("lifecycle", "The archive, an upgrade and the routine playbooks, with TLS", ANSIBLE, f"{TEST} tests/hosts/test_lifecycle.py")
 deployment("upgrade", "The upgrade from the previous release, and its rollback",
-           [*ANSIBLE, "CMakeLists.txt", "docs/operate/upgrades.md", "tests/support/application_*.py", PREVIOUS_RELEASE],
+           [*ANSIBLE, *CONTAINERS, "CMakeLists.txt", "docs/operate/upgrades.md", "tests/support/application_*.py", PREVIOUS_RELEASE],
            f"{PREVIOUS_RELEASE} {TEST} -s -m previous_release")  # fmt: skip
 deployment("manual-setup", "The guide to a setup with systemd", ["cmake/package/", "docs/deploy/systemd.md", "tests/hosts/test_manual_setup.py"],
            f"{TEST} tests/hosts/test_manual_setup.py -m slow")  # fmt: skip
@@ -193,6 +194,7 @@ deployment("image", "The other variants of the image", CONTAINERS, f"{TEST} {IMA
 deployment("kubernetes", "The Helm chart on Kubernetes", CONTAINERS, f"{TEST} tests/containers/test_kubernetes.py", parts=4)
 deployment("install", "cmake --install and ./dev release", ["CMakeLists.txt", "cmake/", "deploy/Containerfile*", "tools/release.sh"],
            "./dev test tests/build/test_install.py tests/build/test_release.py -m slow")  # fmt: skip
+deployment("outside", "A cluster from the packages, the archive and a git URL", ["CMakeLists.txt", "cmake/", OUTSIDE], f"{TEST} {OUTSIDE}")
 deployment("portable", "arm64 under QEMU, glibc 2.34, RPMs and apt", ["cmake/", ARM64, "tools/apt_repository.sh", PORTABLE],
            f"{ARM64} package -DKEYWAY_TESTS=ON -DKEYWAY_WERROR=ON", f"{ARM64} test", f"{TEST} {PORTABLE}")  # fmt: skip
 deployment("debian", "The README on Debian 13, with sudo", ["dev", "tools/packages.sh", "tools/build.sh", "tests/tools/fresh_debian.py"],
