@@ -337,7 +337,7 @@ int kw_cli_command_print_proxy_list(const struct kw_cli_context *cli, void (*pri
     bool ok = kw_redis_reply_is(reply, REDIS_REPLY_ARRAY);
     if (!ok)
         kw_report_error("The proxy at %s:%u did not return its %s: %s", cli->host, cli->port, cli->command,
-                        kw_redis_reply_error(reply, "no response"));
+                        kw_cli_link_explain_proxy_error(kw_redis_reply_error(reply, "no response")));
     else if (cli->json)
         kw_cli_json_print(kw_cli_json_maps(reply));
     else

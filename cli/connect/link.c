@@ -94,6 +94,10 @@ const char *kw_cli_link_login_options(const struct kw_cli_login *login) {
     return text.len > 0 ? text.data : "";
 }
 
+const char *kw_cli_link_explain_proxy_error(const char *error) {
+    return strncmp(error, "NOAUTH", 6) == 0 ? "it requires a login. Set " KW_CLI_PROXY_LOGIN "." : error;
+}
+
 redisContext *kw_cli_link_open_local(uint16_t port, const struct kw_cli_login *login, unsigned timeout_ms) {
     char error[128];
     redisContext *link = connect_to(KW_TLS_NODES, "127.0.0.1", port, timeout_ms, error, sizeof(error));

@@ -8,6 +8,8 @@
 
 enum { KW_CLI_PROXY_TIMEOUT_MS = 2000, KW_CLI_LINK_ERROR_SIZE = 128 };
 
+#define KW_CLI_PROXY_LOGIN "KEYWAY_REQUIREPASS, KEYWAY_PROXY_USER and KEYWAY_PROXY_PASSWORD, or the credentials file"
+
 /*
  * Connects with the TLS settings of the login's `peer`, and authenticates unless its password is NULL or "". Each
  * command has `timeout_ms`. Returns NULL and sets `error` on failure. Close with redisFree.
@@ -26,6 +28,9 @@ redisReply *kw_cli_link_ask(const struct kw_cli_login *login, const char *addres
 
 /* Returns the options that redis-cli needs for `login`, each after a space. The text is valid until the next call. */
 const char *kw_cli_link_login_options(const struct kw_cli_login *login);
+
+/* Returns a proxy's `error` for display. If the proxy wants a login, the result says how to provide one. */
+const char *kw_cli_link_explain_proxy_error(const char *error);
 
 /* Sets the timeout of each further command. */
 void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms);

@@ -27,8 +27,7 @@
 #include "cluster/redis_reply.h"
 #include "meta/client/meta_client.h"
 
-#define SECRET_SOURCES      "KEYWAY_META_SECRET, --secret-file or the credentials file"
-#define PROXY_LOGIN_SOURCES "KEYWAY_REQUIREPASS, KEYWAY_PROXY_USER and KEYWAY_PROXY_PASSWORD, or the credentials file"
+#define SECRET_SOURCES "KEYWAY_META_SECRET, --secret-file or the credentials file"
 
 #define FAIL(link, err, ...) ((link)->code = kw_error_explain(err, (link)->error, sizeof((link)->error), __VA_ARGS__))
 
@@ -157,7 +156,7 @@ static void fail_attempts(struct kw_cli_meta_link *link, const struct kw_meta_cl
                  ? "timed out"
                  : "no response over TLS (the server is unresponsive, or this port does not use TLS)");
     else if (err == KW_EINVALID && link->relayed)
-        FAIL(link, err, "proxy %s rejected the login. Check " PROXY_LOGIN_SOURCES ".", node);
+        FAIL(link, err, "proxy %s rejected the login. Check " KW_CLI_PROXY_LOGIN ".", node);
     else if (err == KW_EINVALID)
         FAIL(link, err, "%s rejected the secret. Check " SECRET_SOURCES ".", node);
     else if (err == KW_ECLOSED && strncmp(why, "LOADING", 7) != 0)
@@ -179,7 +178,7 @@ static void fail_reply(struct kw_cli_meta_link *link, const char *text) {
     if (link->absent)
         FAIL(link, KW_EINVALID, "it needs the metadata service, but proxy %s has no 'meta-nodes'.", link->node);
     else if (link->relayed && needs_login)
-        FAIL(link, KW_EINVALID, "proxy %s requires a login. Set " PROXY_LOGIN_SOURCES ".", link->node);
+        FAIL(link, KW_EINVALID, "proxy %s requires a login. Set " KW_CLI_PROXY_LOGIN ".", link->node);
     else if (link->relayed && strncmp(text, "NOPERM", 6) == 0)
         FAIL(link, KW_EINVALID, "proxy %s denied it: %.200s", link->node, text);
     else if (link->relayed && strncmp(text, "ERR unknown command", 19) == 0)

@@ -59,7 +59,7 @@ bool kw_cli_naming_read(struct kw_cli_naming *naming, redisContext *proxy) {
         kw_namespace_set_spread(naming->spread);
     else
         kw_report_error("Cannot read the databases and key families from the proxy: %s",
-                        kw_redis_reply_error(config, kw_redis_reply_error(list, why)));
+                        kw_cli_link_explain_proxy_error(kw_redis_reply_error(config, kw_redis_reply_error(list, why))));
     freeReplyObject(config);
     freeReplyObject(list);
     return naming->families != NULL;

@@ -84,7 +84,7 @@ static int print_order_costs(struct kw_cli_context *cli) {
         kw_cli_command_print_result(&text, list);
     } else {
         kw_report_error("The proxy at %s did not return the costs of order: %s", proxy,
-                        kw_redis_reply_error(rows, "no response"));
+                        kw_cli_link_explain_proxy_error(kw_redis_reply_error(rows, "no response")));
     }
     freeReplyObject(rows);
     return ok ? KW_EXIT_OK : KW_EXIT_FAILED;

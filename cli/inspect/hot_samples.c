@@ -47,7 +47,7 @@ unsigned kw_cli_hot_samples_query(struct kw_cli_node_pool *pool, const char *pro
         bool good = kw_redis_reply_is(rows, REDIS_REPLY_ARRAY);
         if (!good)
             kw_report_error("Warning: The results do not include samples from proxy %s: %s", address,
-                            kw_redis_reply_error(rows, error));
+                            kw_cli_link_explain_proxy_error(kw_redis_reply_error(rows, error)));
         KW_REDIS_REPLY_FOREACH (row, rows) add(ctx, row);
         responded += good;
         *missing += !good;

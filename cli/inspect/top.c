@@ -242,6 +242,8 @@ static void receive_sample(const struct top *top, struct top_source *source) {
     const char *text = kw_redis_reply_string(info);
     source->busy = kw_redis_reply_is_error(info, "BUSY ") || kw_redis_reply_is_error(times, "BUSY ");
     source->reachable = text[0] != '\0' && !source->busy;
+    if (source->shard == 0 && info != NULL)
+        (void)snprintf(source->proxy.error, sizeof(source->proxy.error), "%s", kw_redis_reply_error(info, ""));
     source->seen &= source->reachable; /* the next increase would span two intervals */
     if (source->reachable) {
         gauges_read(source, text);
@@ -514,6 +516,12 @@ static void proxies_print(const struct top *top, struct kw_str *out) {
             KW_CLI_ROW(&table, source->address, "unreachable");
     }
     kw_cli_table_section(&table, "\n", out);
+    for (size_t i = 0; i < top->count && top->sources[i].shard == 0; i++) {
+        const struct top_source *source = &top->sources[i];
+        if (!source->reachable && source->proxy.error[0] != '\0')
+            kw_cli_format_line(out, "Cannot query proxy %s: %s", source->address,
+                               kw_cli_link_explain_proxy_error(source->proxy.error));
+    }
 }
 
 /* Returns the bytes that a replica has yet to apply, or -1 if that is unknown. */

@@ -139,6 +139,17 @@ static json_t *violations_json(const struct violations *found) {
     return json_pack("{sI ss?}", "count", found->count, "example", found->example);
 }
 
+/* Returns true if the family is from --family, so that applications may still be using its keys. */
+static bool is_preview(const char *name) {
+    char why[200];
+    bool found = false;
+    struct kw_families *given = extra_families.len > 0 ? kw_families_new(extra_families.data, why, sizeof(why)) : NULL;
+    for (size_t i = 0; given != NULL && i < kw_families_count(given); i++)
+        found = found || strcmp(kw_families_name(given, i), name) == 0;
+    kw_families_free(given);
+    return found;
+}
+
 /* Appends a line for each of the family's problems, and returns its results as a new object. */
 static json_t *report_family(const struct check *check, size_t family, struct kw_str *out) {
     const struct family_stats *stats = &check->stats[family];
@@ -148,7 +159,13 @@ static json_t *report_family(const struct check *check, size_t family, struct kw
             out,
             "Keys in family '%s' without a hash tag: %llu, for example %s. Related keys may be on different shards.\n",
             name, stats->untagged.count, stats->untagged.example);
-    if (stats->inaccessible.count)
+    if (stats->inaccessible.count && is_preview(name))
+        kw_str_printf(
+            out,
+            "Keys that family '%s' would store under other names: %llu, for example %s. `keyway-cli families set` "
+            "moves them. A 'family' directive does not, so applications cannot access them with one.\n",
+            name, stats->inaccessible.count, stats->inaccessible.example);
+    else if (stats->inaccessible.count)
         kw_str_printf(
             out,
             "Keys stored before family '%s' was defined: %llu, for example %s. Applications cannot access them "
@@ -276,7 +293,7 @@ static void print(const redisReply *families, const redisReply *stats) {
 /* ---- Actions */
 
 static int fail(const struct kw_cli_context *cli, const redisReply *reply) {
-    const char *why = kw_redis_reply_error(reply, "no response");
+    const char *why = kw_cli_link_explain_proxy_error(kw_redis_reply_error(reply, "no response"));
     if (strncmp(why, "ERR ", 4) == 0) why += 4;
     return KW_FAIL(KW_EXIT_FAILED, "Request to proxy %s:%u failed: %s", cli->host, cli->port, why);
 }

@@ -51,7 +51,8 @@ static int list(struct kw_cli_context *cli) {
     bool same = strcmp(kw_redis_reply_map_string(library, "library_code"), kw_lua_library) == 0;
     int code = KW_EXIT_FAILED;
     if (found == NULL || found->type == REDIS_REPLY_ERROR)
-        kw_report_error("Cannot list the functions: %s", found != NULL ? found->str : proxy->errstr);
+        kw_report_error("Cannot list the functions through the proxy: %s",
+                        found != NULL ? kw_cli_link_explain_proxy_error(found->str) : proxy->errstr);
     else if (library == NULL)
         kw_report_error("The function library is not loaded. Run `keyway-cli library load` to load it.");
     else if (functions_print(proxy))

@@ -199,7 +199,8 @@ int kw_cli_proxy_drain(redisContext *link, const char *address, bool cancel) {
     char error[ERROR_SIZE];
     if (!kw_cli_change("%s proxy %s", cancel ? "cancel the drain of" : "drain", address)) return KW_EXIT_OK;
     if (!(cancel ? kw_cli_link_succeeds(link, error, sizeof(error), "KEYWAY DRAIN CANCEL") : drain_start(link, error)))
-        return KW_FAIL(KW_EXIT_FAILED, "Cannot %s %s: %s", cancel ? "cancel the drain of" : "drain", address, error);
+        return KW_FAIL(KW_EXIT_FAILED, "Cannot %s %s: %s", cancel ? "cancel the drain of" : "drain", address,
+                       kw_cli_link_explain_proxy_error(error));
     if (!cancel) return drain_wait(link, address);
     (void)printf("%s is in service.\n", address);
     return KW_EXIT_OK;

@@ -117,6 +117,12 @@ class ThroughProxy(StableCluster):
         self.assertExit(self.bare("status", "--proxy", self.address, env={}), FAILED, "requires a login")
         self.assertExit(self.bare("status", "--proxy", self.address, env={"KEYWAY_REQUIREPASS": "no"}), FAILED, "rejected the login")
 
+    def test_a_missing_proxy_login_is_explained(self):
+        for command in (["advice"], ["advice", "--order"], ["databases"], ["families"], ["locate", "key"], ["library", "list"], ["hotkeys"],
+                        ["proxy", "drain", self.address, "--cancel"], ["top", "--once", "--interval", "100ms"]):  # fmt: skip
+            with self.subTest(command):
+                self.assertIn("requires a login. Set KEYWAY_REQUIREPASS", " ".join(self.cli(*command).stdout.split()))
+
     def test_precedence(self):
         right, wrong = f"proxy {self.address}\nproxy-password clients\n", f"meta {unused_address()}\nproxy-password no\n"
         nowhere = {"KEYWAY_META": unused_address(), "KEYWAY_REQUIREPASS": "no"}

@@ -421,6 +421,10 @@ class Live(harness.ProxyTest):
         report = json.loads(self.cli("check", node, "--json", "--family", "x x:{*}:*"))
         self.assertEqual((report["problems"], report["families"][0]["untagged"]), (0, {"count": 0, "example": None}))
         self.cli("check", node, code=1)
+        c.ok("SET", "x:1:live", 1)
+        preview = " ".join(self.cli("check", "--meta", self.meta.nodes[0].addr, "--family", "x x:{*}:*", code=3).split())
+        self.assertIn("'x' would store under other names: 1, for example x:1:live. `keyway-cli families set` moves them.", preview)
+        self.assertEqual(preview.count("Rename or delete"), 1, "only for the active family 'o'")
 
     @pytest.mark.tsan
     def test_concurrent_changes(self):
