@@ -750,7 +750,9 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
               "  [--spares N] [--timeout SECONDS] [options]",
      .description = "Starts the Redis nodes, metadata nodes and proxy in the background. If the directory "
                     "already contains a cluster, restarts it with its data. The Redis nodes get the settings of "
-                    "`keyway-cli node config`, including its users if KEYWAY_CLUSTER_PASSWORD is set.\n\n"
+                    "`keyway-cli node config`, including its users if KEYWAY_CLUSTER_PASSWORD is set. Each "
+                    "start rewrites the configuration files, so set other directives in the environment, as in "
+                    "KEYWAY_WORKERS=1.\n\n"
                     "With the default proxy port, the metadata nodes listen on port 7380 and up. The port for "
                     "cluster-aware clients, such as ioredis.Cluster, is the proxy port plus 100. In other "
                     "cases, or if a port is taken, a free port is chosen. Run `keyway-cli local status` to see "

@@ -67,7 +67,7 @@ static const struct fault_texts {
                              "that is down."},
     [KW_FAULT_NO_IN_SYNC] = {"no-in-sync-replica", "has no in-sync replica", "have no in-sync replica",
                              "New writes have only one copy. If the primary fails, its shard is unavailable or loses "
-                             "them. The status shows which, and what keeps each replica out of the set."},
+                             "them. The status shows which, and why no replica is in sync."},
     [KW_FAULT_STUCK] =
         {"replica-stuck", "cannot catch up with its primary", "cannot catch up with their primaries",
          "Such a replica needs a full synchronization, which Keyway starts at most once in five minutes."},

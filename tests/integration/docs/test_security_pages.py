@@ -1,9 +1,11 @@
 """Runs the examples in docs/security/ that are not redis-cli transcripts."""
 
+import os
 import subprocess
 
 import docs
 import harness
+from local_cluster import LocalCluster
 
 
 class Examples(harness.ProxyTest):
@@ -11,11 +13,15 @@ class Examples(harness.ProxyTest):
 
     def test_local_tls(self):
         create, start, ping = (block.text for block in docs.blocks("security/tls.md", "sh", "Try TLS locally"))
-        directory, port = harness.temp_dir("tls"), str(harness.free_port())
+        cluster = LocalCluster()
+        self.addCleanup(cluster.close)
+        started = cluster.up("--shards", 1, "--replicas", 0, "--meta", 1)
+        self.assertEqual(started.returncode, 0, started.stdout)
+        directory, port = os.path.dirname(cluster.dir), str(harness.free_port())
         subprocess.run(["sh", "-ec", create], cwd=directory, check=True, capture_output=True)
 
         start = start.replace("keyway-proxy", harness.bin_path("keyway-proxy")).replace("7443", port)
-        start = start.replace("127.0.0.1:7000", self.cluster.nodes[0].addr)
+        start = start.replace("127.0.0.1:7380", "127.0.0.1:%d" % cluster.meta_leader()["port"])
         command = "cd %s && exec %s --metrics-port 0" % (directory, start.strip())
         self.addCleanup(harness.stop_process, harness.spawn(["sh", "-c", command], subprocess.DEVNULL, subprocess.DEVNULL))
 
