@@ -277,7 +277,7 @@ class BackupAndRestore(BackupTest):
     def test_rejects_bad_arguments(self):
         self.assertExit(self.cli("backup", meta=False), USAGE, "DIRECTORY")
         self.assertExit(self.cli("backup", "verify", meta=False), USAGE, "DIRECTORY")
-        for word in ("list", "verfy", "help"):
+        for word in ("show", "verfy", "help"):
             result = self.cli("backup", word, meta=self.source.meta.addresses(), cwd=self.directory.parent)
             self.assertExit(result, USAGE, "Unknown action", "./" + word)
         self.assertEqual(os.listdir(self.directory.parent), [])
