@@ -257,6 +257,13 @@ void kw_keyspace_scan_cmd(struct kw_command_call *call) {
         kw_str_resp_error(call->out, "ERR invalid cursor");
         return;
     }
+    /* A worker that has yet to look for the module would not recognize its cursors, and would repeat a shard. */
+    struct kw_pipeline *pipeline = &call->session->pipeline;
+    const struct kw_worker *worker = pipeline->worker;
+    if (worker->links.module == KW_MODULE_UNKNOWN && !worker->server->may_lock && !pipeline->awaited_shards) {
+        pipeline->lacks_shards = true;
+        return;
+    }
     struct scan *scan = kw_calloc(1, sizeof(*scan));
     kw_scan_cursor_open(&scan->position, call->session->worker->server->moves.history, cursor);
     scan->filter.ns = call->session->pipeline.ns;
