@@ -292,10 +292,11 @@ class Page(Deployment):
 
         self.cluster.replicas_of(self.cluster.primary_of(1))[0].kill()
         page.open(page_url(port_of(self.meta.followers()[0])))
+        self.client().ok("SLOWLOG", "RESET")
         with self.slow_script():
+            page.wait_text("#slow", "Waited for")  # before the script's own calls fill the table
             page.wait_text("#problems", "'report' on order:*", "Unreachable or failed")
             page.wait_text("#culprits", "report", "order:*", "billing", node.addr)
-            page.wait_text("#slow", "Waited for")
         self.check_layout(page, "degraded")
         page.run("document.querySelector('#culprits a').click()")
         page.wait_text("#node", node.addr, node.id, "primary")
