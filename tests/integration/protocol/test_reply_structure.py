@@ -12,10 +12,10 @@ import os
 import re
 import shutil
 
+import command_reference
 import command_rules
 import harness
 from harness import encode
-from command_reference import ROW, printed
 
 END = b"this is the end"
 PROXY_HANDLED = ("Proxy", "All shards", "Split by slot", "Shard of the channel")
@@ -278,7 +278,7 @@ def replies(server, protocol, program):
 
 def proxy_handled_commands():
     """Returns the names of all commands that the proxy handles or merges, including learned ones."""
-    rows = {name for name, _, served, _ in ROW.findall(printed()) if served.startswith(PROXY_HANDLED)}
+    rows = {name for name, _, served, _ in command_reference.commands() if served.startswith(PROXY_HANDLED)}
     return rows | {name.upper().replace("|", " ") for name in LEARNED}
 
 
