@@ -12,6 +12,7 @@ enum {
     REFRESH_US = 700 * 1000,
     MAX_AGE_US = 1000 * 1000,
     RETRY_US = 100 * 1000,
+    QUIET_US = 1000 * 1000,
     MIN_LOOKUPS = 128, /* between two snapshots; one costs about as much as asking for that many slots */
 };
 
@@ -19,6 +20,8 @@ static struct kw_slot_set stable, exporting, settled;
 static bool is_settled;       /* `settled` is valid */
 static bool is_valid;         /* `stable` is */
 static bool may_have_pending; /* a command that changes slots has passed the filter, and may not have run */
+/* A migration keeps sending SETSLOT, and a snapshot after each would scan all clients. */
+static uint64_t quiet_until_us;
 static uint64_t refreshed_us;
 static uint64_t lookups; /* since then */
 
@@ -48,6 +51,7 @@ void kw_stable_slots_on_command(struct kw_text subcommand) {
         if (kw_text_is(subcommand, harmless[i])) return;
     is_valid = is_settled = false;
     may_have_pending = true;
+    if (kw_text_is(subcommand, "setslot")) quiet_until_us = kw_server_clock_us() + QUIET_US;
 }
 
 void kw_stable_slots_on_job(const struct kw_slot_set *slots, bool is_exporting) {
@@ -97,7 +101,7 @@ void kw_stable_slots_update_settled_soon(void) {
 
 static void refresh_after(uint64_t interval_us) {
     uint64_t now_us = kw_server_clock_us();
-    if (now_us - refreshed_us < interval_us || kw_context_is_busy()) return;
+    if (now_us - refreshed_us < interval_us || now_us < quiet_until_us || kw_context_is_busy()) return;
     is_valid = take_snapshot();
     refreshed_us = now_us;
     lookups = 0;
