@@ -40,7 +40,8 @@ class Libraries(LearningTest):
         self.addCleanup(plain.kill)
         with QueueWorker(library, plain.port) as worker:
             plain_cost = worker.commands_per_job([plain], JOBS)
-        self.assertLess(self.run_until_learned(library), 3 * plain_cost)
+        undo_cost = 3  # MEMORY USAGE, OBJECT ENCODING and DUMP, so that a script with undeclared keys can be undone
+        self.assertLess(self.run_until_learned(library), 3 * plain_cost + undo_cost)
 
     def test_bullmq(self):
         harness.ensure_node_packages()

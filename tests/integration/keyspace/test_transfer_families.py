@@ -241,6 +241,8 @@ class ExportWithLearnedFamily(Export, TransferTest):
 class FailedCutover(TransferTest):
     def test_ends_its_own_pause(self):
         node = self.cluster.nodes[0]
+        export = self.start("export")
+        Export.wait_copied(self, export)
         node("ACL", "SETUSER", "keyway", "-config|set")
         self.addCleanup(node, "ACL", "SETUSER", "keyway", "+config|set")
         before = node.calls("client|unpause")

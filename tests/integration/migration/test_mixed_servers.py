@@ -69,8 +69,11 @@ class RollingUpgrade(MixedTest):
                     c.ok(add, target, *member, "b")
                     before = c.ok("DUMP", source), c.ok("DUMP", target)
                     reply = c(*[{"from": source, "to": target}.get(arg, arg) for arg in argv.split()])
-                    if source == self.on_old:
+                    if source == self.on_old or add == "PFADD":  # a HyperLogLog travels as a string
                         self.assertNotIsInstance(reply, ReplyError)
+                        count = c.ok({"SADD": "SCARD", "ZADD": "ZCARD", "PFADD": "PFCOUNT"}[add], target)
+                        self.assertEqual(count, 2 if "UNION" in argv or "MERGE" in argv else 1)
+                        self.assertEqual(c.ok(add, target, *member, "a"), 0)
                         continue
                     self.assertIn(FORMATS_DIFFER, str(reply))
                     self.assertEqual((c.ok("DUMP", source), c.ok("DUMP", target)), before)
