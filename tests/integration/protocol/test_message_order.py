@@ -172,3 +172,13 @@ class SpreadMessageOrder(MessageOrder):
 
 class BroadcastMessageOrder(MessageOrder):
     SHARED_SETTINGS = {"channels-spread": "no"}
+
+    def test_a_node_gets_the_counts_again_after_a_lost_connection(self):
+        """Broadcasts from that node may have been lost, so the subscriber must subscribe again."""
+        subscriber = self.subscribe()
+        self.c.ok("EVAL", PUBLISH, 1, THIRD, 1)
+        self.assertInOrder(subscriber, 1)
+        self.node_of(THIRD.encode())("CLIENT", "KILL", "TYPE", "pubsub")
+        self.assertRaises(harness.ConnectionClosed, subscriber.read)
+        self.subscribe()
+        wait_until(lambda: self.counts() == [1] * WAYS, 10, "the report")

@@ -262,8 +262,11 @@ class SlowBus(HandoverBase):
 
     def test_shard_message_does_not_overtake_the_announcement(self):
         name = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == 9)
+        with self.polling.client() as c:
+            c.ok("DEL", name)  # a redirect tells it of an earlier test's failover
         c, (publisher,) = self.subscribe(name, command="SSUBSCRIBE", proxy=self.polling), self.late_clients(1)
         old = self.cluster.current_owner(9)
+        wait_until(lambda: old("PUBSUB", "SHARDNUMSUB", name)[1] == 1, 30, "the subscription on the primary")
         new = self.other_primary(old)
         self.addCleanup(self.polling.proc.send_signal, signal.SIGCONT)
         with self.stalled_bus(new):

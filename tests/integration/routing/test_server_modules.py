@@ -316,8 +316,7 @@ class Redis8(harness.ProxyTest):
         """Asserts that another client's request does not use the connection that has just run a command and its seal."""
         c = self.client()
         self.assertEqual(c.pipeline([("CONFIG", "SET", "durable", "off"), ("GET", "unrelated"), ("CONFIG", "SET", "durable", "auto")]), [OK, None, OK])
-        for command in (b"get", b"kw.endmark"):
-            self.assertIn(b" cmd=%s " % command, self.node("CLIENT", "LIST").lower())
+        self.assertIn(b" cmd=kw.endmark ", self.node("CLIENT", "LIST").lower())  # the GET would have replaced it
 
     def test_vsim_has_its_own_connection(self):
         vectors = [struct.pack("<32f", *random.randbytes(32)) for _ in range(100)]
