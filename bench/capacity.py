@@ -5,7 +5,7 @@ By default, all processes run on this host, and each event loop gets an emulated
 docs/reference/benchmarks.md#capacity. The exit status is 1 if a request fails, but not if a goal is missed.
 
   ./dev bench capacity
-  ./dev bench capacity --shards 12 --only transfers,boards --baseline --rounds 3
+  ./dev bench capacity --shards 12 --only transfers,boards --baseline
 
 To measure real hosts, pass your proxies and a plain server. This saturates both, so do not use ones that serve production
 traffic. The benchmark writes only keys with a new random prefix, and deletes them afterward. It skips BullMQ. For passwords,
@@ -76,14 +76,18 @@ def observe(loads, slowdown, seconds):
     return [system.counters(load).since(before[system]) for system, load in loads.items()]
 
 
+def is_starved(spent):
+    return any(counters.is_starved for counters in spent)
+
+
 def warm_up_and_observe(loads, slowdown, seconds):
     """Starts over with slower clocks, which need less real CPU time, if the host cannot keep up."""
     for extra in EXTRA_SLOWDOWNS:
         warm_up = observe(loads, slowdown * extra, WARM_UP_SHARE * seconds)
-        if warm_up[0].is_starved and extra != EXTRA_SLOWDOWNS[-1]:
+        if is_starved(warm_up) and extra != EXTRA_SLOWDOWNS[-1]:
             continue
         spent = observe(loads, slowdown * extra, seconds)
-        if not spent[0].is_starved:
+        if not is_starved(spent):
             break
     return spent
 
@@ -124,8 +128,8 @@ def sample(keyway, plain, workload, options):
         "steps": round(ours.steps / ours.requests, 3),
         "busiest": ours.busiest[0],
         "utilization": round(ours.utilization, 2),
-        "queued": round(ours.queued_share, 2),
-        "starved": ours.is_starved,
+        "queued": round(max(ours.queued_share, theirs.queued_share), 2),
+        "starved": is_starved([ours, theirs]),
         "host_load": round(os.getloadavg()[0], 1),
     }
 
@@ -163,10 +167,10 @@ def run_emulated(options):
                 cells.append(cell)
                 if options.save:
                     report.save(cell, options.save)
-    print(report.details(cells))
+    print(report.details(cells) + report.goal_table(cells))
     for cell in cells:
         if any(map(report.is_starved, cell["samples"].values())):
-            log("The host was too busy for `--only %(workload)s --shards %(shards)d`, so its capacity is too low. Repeat it with fewer --cores." % cell)
+            log("The host was too busy for `--only %(workload)s --shards %(shards)d`, so its capacity is unreliable. Repeat it with fewer --cores." % cell)
 
 
 # ---- Real hosts
@@ -246,7 +250,7 @@ def parse(args):
     add = parser.add_argument
     add("--only", metavar="NAME,...", type=workload_names, default="main",
         help="Run these workloads or groups: main (%s), variants (%s), or all (default: main)" % (", ".join(MAIN), ", ".join(VARIANTS)))
-    add("--rounds", metavar="N", type=count, default=1, help="Report the median of this many runs (default: 1)")
+    add("--rounds", metavar="N", type=count, default=3, help="Report the median of this many runs (default: 3)")
     add("--seconds", type=float, help="Measure each run for this many seconds (default: 5 on real hosts, or 0.12 emulated ones, "
         "which slow workloads multiply)")
     add("--users", metavar="N", type=count, default=100000, help="Spread the requests over this many users' keys (default: 100000)")

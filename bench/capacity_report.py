@@ -65,6 +65,11 @@ def series(cells, workload, metric):
     return [figure(cells, workload, shards, metric) for shards in SHARDS]
 
 
+def spread(samples):
+    """Returns how far the capacity of a run is from the median at most, as a share of that."""
+    return max(abs(sample["capacity"] / median(samples, "capacity") - 1) for sample in samples)
+
+
 def is_starved(samples):
     """True if runs that lacked real CPU time affect the median."""
     return median(samples, "starved") > 0
@@ -117,12 +122,13 @@ def summary(cells):
 
 def readme_summary(cells):
     rows = []
+    shown = [cell["samples"][CURRENT] for cell in cells if cell["workload"] in README_ROWS and cell["shards"] in README_SHARDS]
     for name, title in README_ROWS.items():
         capacities = [figure(cells, name, shards, "capacity") for shards in README_SHARDS]
         rows.append([title, *("-" if capacity is None else "%.1f×" % capacity for capacity in capacities)])
     return table(["Throughput, relative to one plain server", *(plural(shards, "shard") for shards in README_SHARDS)], rows) + (
         f"\n{warning(cells)}Measured with Keyway {distinct(cells, 'version')} on [emulated cores](docs/reference/benchmarks.md#capacity), "
-        "without network delay. Expect an error of about 20%.\n"
+        f"without network delay.\nSingle runs were up to {max(map(spread, shown)):.0%} from these medians, and hosts differ more.\n"
         "A figure can exceed the number of shards, because the proxy batches the requests of many clients.\n"
     )
 
@@ -142,6 +148,7 @@ def goal_rows(cells):
 
 def detail_row(cell, build):
     workload, samples = WORKLOADS[cell["workload"]], cell["samples"][build]
+    capacities = [sample["capacity"] for sample in samples]
     return {
         "ID": "`%s`" % cell["workload"],
         "Workload": workload.title,
@@ -151,6 +158,7 @@ def detail_row(cell, build):
         "Runs": len(samples),
         "Requests per second": f"{median(samples, 'rate'):,.0f}",
         "Capacity": "%.2f%s" % (median(samples, "capacity"), " (busy host)" if is_starved(samples) else ""),
+        "Range": "%.1f to %.1f" % (min(capacities), max(capacities)),
         "Total CPU": "%.1f" % median(samples, "cpu"),
         "Steps": "%.2f" % median(samples, "steps") if workload.cross_slot else "-",
         "Busiest core": "%s, %.0f%%" % (statistics.mode(sample["busiest"] for sample in samples), 100 * median(samples, "utilization")),
@@ -159,10 +167,13 @@ def detail_row(cell, build):
 
 def details(cells):
     rows = [detail_row(cell, build) for cell in sorted(cells, key=position) for build in cell["samples"]]
-    parts = [provenance(cells), table(list(rows[0]), [row.values() for row in rows], text_columns=3)]
-    if goals := list(goal_rows(cells)):
-        parts.append(table(["Workload", "Goal for %d shards" % SHARDS[-1], "Verdict", "Result"], goals, text_columns=3))
-    return "\n".join(parts)
+    columns = [name for name in rows[0] if name not in ("Build", "Workers") or len({row[name] for row in rows}) > 1]
+    return provenance(cells) + "\n" + table(columns, [[row[name] for name in columns] for row in rows], text_columns=2)
+
+
+def goal_table(cells):
+    goals = list(goal_rows(cells))
+    return "\n" + table(["Workload", "Goal for %d shards" % SHARDS[-1], "Verdict", "Result"], goals, text_columns=3) if goals else ""
 
 
 def chart(cells):

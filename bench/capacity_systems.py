@@ -110,8 +110,8 @@ class Counters(NamedTuple):
 
     @property
     def is_starved(self):
-        """True if the real cores were probably the limit. A saturated loop has made up for its waits."""
-        return self.utilization < SATURATED and self.queued_share > TOLERATED_QUEUEING
+        """Even a loop that makes up for its waits is distorted, because they change its batches and cool its caches."""
+        return self.queued_share > TOLERATED_QUEUEING
 
     def cpu_per_request(self, role=None):
         return sum(seconds for loop, seconds in self.cpu_seconds.items() if role in (None, loop[0])) / self.requests

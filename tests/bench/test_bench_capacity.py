@@ -59,7 +59,7 @@ def test_emulated_run_replaces_only_its_own_cells(tmp_path):
     report.save(kept, path)
     report.save({**kept, "shards": 2}, path)
 
-    done = capacity("--shards", "2", "--workers", "2", "--only", "recipe,transfers", "--seconds", "0.03", "--save", path)
+    done = capacity("--shards", "2", "--workers", "2", "--only", "recipe,transfers", "--seconds", "0.03", "--rounds", "1", "--save", path)
     assert column(done, "ID") == ["recipe", "transfers"]
     recipe, other, transfers = report.read(path)
     assert other == kept
@@ -80,7 +80,7 @@ def test_real_hosts_keep_their_data(monkeypatch):
 
     names = [name for name in WORKLOADS if not name.endswith(("-crowd", "-skewed"))]  # Those have the same commands as others.
     hosts = ["--proxies", "%s:%d" % (harness.HOST, keyway.proxy.port), "--server", server.addr]
-    done = capacity(*hosts, "--only", ",".join(names), "--seconds", "0.1", "--generators", "2")
+    done = capacity(*hosts, "--only", ",".join(names), "--seconds", "0.1", "--rounds", "1", "--generators", "2")
     assert column(done, "Workload") == [WORKLOADS[name].title for name in names if name != "bullmq"]
     assert set(server.info("errorstats")) <= {"errorstat_NOAUTH"}, "a command failed inside a MULTI"
 
@@ -91,7 +91,7 @@ def test_real_hosts_keep_their_data(monkeypatch):
         assert call("MGET", *keys) == [b"mine"] * len(keys)
 
 
-@pytest.mark.parametrize("busy, queued, starved", [(0.4, 0.5, True), (0.4, 0.01, False), (0.95, 0.5, False)])
+@pytest.mark.parametrize("busy, queued, starved", [(0.4, 0.5, True), (0.4, 0.01, False), (0.87, 0.83, True), (0.99, 0.1, False)])
 def test_a_run_is_starved_if_the_host_was_its_limit(busy, queued, starved):
     loop = ("primary", 1)
     assert Counters(1, 100, 0, {loop: busy}, {loop: queued, GENERATOR: 0}).is_starved == starved
