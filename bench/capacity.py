@@ -8,7 +8,7 @@ docs/reference/benchmarks.md#capacity. The exit status is 1 if a request fails, 
   ./dev bench capacity --shards 12 --only transfers,boards --baseline
 
 To measure real hosts, pass your proxies and a plain server. This saturates both, so do not use ones that serve production
-traffic. The benchmark writes only keys with a new random prefix, and deletes them afterward. It skips BullMQ. For passwords,
+traffic. The benchmark writes only keys with a new random prefix, and deletes them afterward. It skips BullMQ and the opt-outs. For passwords,
 set KEYWAY_REQUIREPASS and KEYWAY_SERVER_PASSWORD.
 
   ./dev bench capacity --proxies 10.0.0.1:7379,10.0.0.2:7379 --server 10.0.0.5:6379
@@ -211,6 +211,9 @@ def run_remote(options):
         for workload in map(WORKLOADS.get, options.only):
             if workload.is_bullmq:
                 log("Skipping BullMQ, because its learned families would stay in your cluster.")
+                continue
+            if workload.opts_out:
+                log("Skipping '%s', because it would change your settings." % workload.title)
                 continue
             log("Measuring '%s'..." % workload.title)
             rounds = [[remote_rate(system, workload, options) for system in systems] for _ in range(options.rounds)]

@@ -7,10 +7,10 @@ from typing import NamedTuple
 from charts import COLORS, FONT
 
 SINGLE_SLOT, CROSS_SLOT = COLORS[:2]
-COLUMNS = 4
+COLUMNS = 3
 # In pixels. AXIS is the distance from the top of a panel to the foot of its bars.
 LEFT, TOP, FOOTER = 78, 96, 24
-PANEL_WIDTH, PANEL_HEIGHT, PANEL_GAP, AXIS = 190, 208, 22, 150
+PANEL_WIDTH, PANEL_HEIGHT, PANEL_GAP, AXIS = 253, 208, 22, 150
 BAR_WIDTH, BAR_HEIGHT = 28, 112
 WIDTH = LEFT + COLUMNS * PANEL_WIDTH
 

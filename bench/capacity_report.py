@@ -20,7 +20,8 @@ SHARDS, WORKERS = (1, 3, 6, 12), 8
 # The table at the top of the README. Its readers do not know the benchmark, so each title says what the workload stands for.
 README_SHARDS = (3, 12)
 README_ROWS = {
-    "pipelined": "A cache, with pipelined `GET` and `SET`",
+    "pipelined": "Pipelines that mix `GET` and `SET` across all shards",
+    "cache": "The same in a cache that [opts out](docs/concepts/consistency.md#opt-out)",
     "limiter": "A rate limiter script for each user",
     "bullmq": "24 BullMQ job queues",
     "transfers": "Only transactions across shards, such as transfers",

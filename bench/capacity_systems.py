@@ -12,6 +12,7 @@ import harness
 import measure
 import meta_harness
 from capacity_emulation import EmulatedMachine
+from capacity_report import BASELINE
 from capacity_workloads import QUEUES, SCRIPTS, Load
 
 # A rewrite runs in a child process, which has no emulated core.
@@ -164,11 +165,13 @@ class Keyway(Emulated):
         self.needs_new_proxies = True
         self.park()
 
-    def replace_proxies(self):
+    def replace_proxies(self, opts_out):
         for proxy in self.roles["proxy"]:
             proxy.stop()
         count = 2 if self.workers % 2 == 0 else 1
         settings = {"workers": self.workers // count, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
+        if opts_out and self.name != BASELINE:
+            settings |= {"durable": "off", "consistency": "per-slot"}
         program = os.path.join(self.bin_dir, "keyway-proxy")
         self.roles["proxy"] = [harness.Proxy(None, settings, machine=self.machine, program=program) for _ in range(count)]
         self.addresses = ["%s:%d" % (harness.HOST, proxy.port) for proxy in self.roles["proxy"]]
@@ -186,9 +189,9 @@ class Keyway(Emulated):
         load.finish()
 
     def prepare(self, workload):
-        if self.needs_new_proxies:
-            self.replace_proxies()
-        self.needs_new_proxies = workload.cross_slot  # A proxy remembers conflicts, which would affect the next run.
+        if self.needs_new_proxies or workload.opts_out:
+            self.replace_proxies(workload.opts_out)
+        self.needs_new_proxies = workload.cross_slot or workload.opts_out  # A proxy remembers conflicts, which would affect the next run.
         super().prepare(workload)
         if workload.is_bullmq:
             self.learn_queues(workload)

@@ -50,6 +50,7 @@ class Workload(NamedTuple):
     together: bool = True  # One request consists of all commands. Otherwise, they take turns.
     skewed: bool = False
     cross_slot: bool = False
+    opts_out: bool = False  # of durable writes and strict order
     duration: int = 1  # in multiples of --seconds, so that each client completes several slow requests
 
     @property
@@ -84,6 +85,8 @@ def scores(title, board, boards=1, tag="", also=()):
 CACHE = Workload(
     "Unpipelined GET and SET", ("GET @cache:__rand__", "SET @cache:__rand__ __value__"), "SET @cache:__serial__ __value__", together=False
 )
+PIPELINED = CACHE._replace(title="Pipelined GET and SET", clients=150, pipeline=16)
+LIMITS = Workload("Rate limiter script", evalsha(LIMITER, "1 @limiter:__item__ __now__ 600000 100 __rand__"))
 BOARDS = scores("Score MULTIs, 100 boards", "boards:__board__", boards=100)
 TRANSFERS = Workload(
     "Transfer script", evalsha(TRANSFER, "2 @account:__rand__ @account:__rand__ 1"), "SET @account:__serial__ 1000000",
@@ -92,8 +95,9 @@ TRANSFERS = Workload(
 
 # The README shows these.
 MAIN = {
-    "pipelined": CACHE._replace(title="Pipelined GET and SET", clients=150, pipeline=16),
-    "limiter": Workload("Rate limiter script", evalsha(LIMITER, "1 @limiter:__item__ __now__ 600000 100 __rand__")),
+    "pipelined": PIPELINED,
+    "cache": PIPELINED._replace(title="Pipelined GET and SET, opted out", opts_out=True),
+    "limiter": LIMITS,
     "streams": Workload(
         "300 streams, nonblocking",
         ("XADD @stream:__item__ MAXLEN ~ 100 * field __value__", "XREADGROUP GROUP readers reader COUNT 1 NOACK STREAMS @stream:__item__ >"),
@@ -107,6 +111,7 @@ MAIN = {
 }
 VARIANTS = {
     "unpipelined": CACHE,
+    "limiter-opted-out": LIMITS._replace(title="Rate limiter script, opted out", opts_out=True),
     "boards-crowd": BOARDS.with_crowd(),
     "transfers-crowd": TRANSFERS.with_crowd(),
     "boards-skewed": BOARDS.with_skew(),

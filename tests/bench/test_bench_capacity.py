@@ -81,7 +81,7 @@ def test_real_hosts_keep_their_data(monkeypatch):
     names = [name for name in WORKLOADS if not name.endswith(("-crowd", "-skewed"))]  # Those have the same commands as others.
     hosts = ["--proxies", "%s:%d" % (harness.HOST, keyway.proxy.port), "--server", server.addr]
     done = capacity(*hosts, "--only", ",".join(names), "--seconds", "0.1", "--rounds", "1", "--generators", "2")
-    assert column(done, "Workload") == [WORKLOADS[name].title for name in names if name != "bullmq"]
+    assert column(done, "Workload") == [WORKLOADS[name].title for name in names if name != "bullmq" and not WORKLOADS[name].opts_out]
     assert set(server.info("errorstats")) <= {"errorstat_NOAUTH"}, "a command failed inside a MULTI"
 
     server("CONFIG", "SET", "maxmemory", "20mb", "maxmemory-policy", "allkeys-lru")
