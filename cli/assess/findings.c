@@ -121,7 +121,9 @@ static void explain_scaling(const struct kw_workload *workload, const struct kw_
         kw_str_printf(text, "%s of the load is cross-slot operations, which cost several times as much as others.",
                       PERCENT(workload->coordinated, workload->load));
     else
-        kw_str_append_text(text, "The load spreads evenly across shards.");
+        kw_str_append_text(
+            text, "The load spreads evenly across shards. Pipelines that write to several shards reach "
+                  "about a third of that, unless they opt out of strict order. The sample does not show them.");
 }
 
 static void add_scaling(const struct kw_capture *capture, struct kw_str *out, json_t *json) {

@@ -90,7 +90,7 @@ def check_verdict(server, name, verdict):
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("name", ["pipelined", "limiter", "streams", "recipe"])
+@pytest.mark.parametrize("name", ["cache", "limiter", "streams", "recipe"])
 def test_single_slot_workloads_scale(server, name):
     assert check_verdict(server, name, "yes")["cross_slot"] == 0
 
