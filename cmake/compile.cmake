@@ -36,7 +36,7 @@ if(CMAKE_BUILD_TYPE STREQUAL "Dev")
 endif()
 list(JOIN default_flags " " default_flags)
 string(PREPEND CMAKE_C_FLAGS "${default_flags} ")
-string(PREPEND CMAKE_EXE_LINKER_FLAGS "-pie -Wl,-z,relro,-z,now,-z,noexecstack ")
+string(PREPEND CMAKE_EXE_LINKER_FLAGS "-pie -Wl,--build-id,-z,relro,-z,now,-z,noexecstack ")
 # CMAKE_POSITION_INDEPENDENT_CODE would compile the static libraries with -fPIC, which generates slower code.
 target_compile_options(kw_flags INTERFACE -fPIE)
 

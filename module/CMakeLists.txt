@@ -17,7 +17,7 @@ function(kw_module target name)
   get_target_property(options kw_flags INTERFACE_COMPILE_OPTIONS)
   list(FILTER options EXCLUDE REGEX "^-fPIE$|sanitize")
   target_compile_options(${target} PRIVATE ${options})
-  target_link_options(${target} PRIVATE -Wl,-z,relro,-z,now,-z,noexecstack)
+  target_link_options(${target} PRIVATE -Wl,--build-id,-z,relro,-z,now,-z,noexecstack)
 endfunction()
 
 kw_module(keyway-module keyway)

@@ -45,7 +45,7 @@ struct kw_learner_policy {
     long long keys; /* in the cluster */
 };
 
-enum { KW_LEARNER_REASON_SIZE = 448, KW_LEARNER_FIX_SIZE = 256, KW_LEARNER_QUEUES = 512 };
+enum { KW_LEARNER_REASON_SIZE = 448, KW_LEARNER_FIX_SIZE = 320, KW_LEARNER_QUEUES = 512 };
 
 /* The result for one prefix. */
 struct kw_prefix_row {

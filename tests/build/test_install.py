@@ -11,7 +11,7 @@ import pytest
 from check_pages import broken_links
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-LIBRARIES = ["libuv", "hiredis", "openssl", "libssl", "libcrypto", "jansson", "libxxhash", "jemalloc"]
+LIBRARIES = ["libuv", "hiredis", "openssl", "libssl", "libcrypto", "jansson", "libxxhash", "libzstd", "jemalloc"]
 SERVER_UNITS = ["redis", "redis-server", "redis-server@", "valkey", "valkey-server", "valkey-server@"]
 
 pytestmark = pytest.mark.timeout(900)
