@@ -139,7 +139,7 @@ static bool may_remove_awaited_element(const struct kw_part_use *use, bool may_c
 /* The other checks need a key's name. For the keys that a script computes, anything in their slot is an obstacle. */
 static enum kw_batch_refusal check_whole_tag(int slot) {
     if (kw_lock_index_has_slot(slot)) return KW_REFUSAL_LOCKED;
-    bool is_awaited = kw_pending_commands_has_slot(slot) || kw_module_wait_queue_has_slot(slot) ||
+    bool is_awaited = kw_pending_commands_has_blocked(slot) || kw_module_wait_queue_has_slot(slot) ||
                       (kw_rejoin_grace_is_active && kw_rejoin_grace_holds_trim(slot));
     return is_awaited ? KW_REFUSAL_UNSUPPORTED : 0;
 }

@@ -136,6 +136,12 @@ bool kw_pending_commands_has_slot(int slot) {
     return kw_pending_commands_clients > 0 && waiters[slot].newest;
 }
 
+bool kw_pending_commands_has_blocked(int slot) {
+    for (const struct client *c = waiters[slot].newest; c; c = c->previous)
+        if (is_blocked(c)) return true;
+    return false;
+}
+
 bool kw_pending_commands_has_waiter(struct kw_text key) {
     for (const struct client *c = waiters[kw_key_slot(key)].newest; c; c = c->previous)
         if (uses_key(c, key, false) && is_blocked(c)) return true;

@@ -32,6 +32,8 @@ void kw_pending_commands_begin_multi(uint64_t id);
 void kw_pending_commands_set_blocking(uint64_t id, rm_string **argv, int argc);
 /* Returns false if no client is blocked on a key of the slot. */
 bool kw_pending_commands_has_slot(int slot);
+/* Slower, but does not count the clients that have been served. */
+bool kw_pending_commands_has_blocked(int slot);
 /* Returns true if a client is blocked on the key. */
 bool kw_pending_commands_has_waiter(struct kw_text key);
 /* Unblocks the clients that wait on the key, or would push to it. Returns their number, or -1 on failure. */

@@ -117,6 +117,19 @@ class OneWorker(BatchTest):
             with self.assertBatches(10):
                 self.assertEqual(self.c.pipeline((calls + reads) * 5), [reply for n in range(1, 6) for reply in [n] * 3 + [b"%d" % n] * 3])
 
+    def test_served_client_is_no_obstacle_to_suffixed_keys(self):
+        script = "return redis.call('INCR', KEYS[1] .. ':count')"
+        calls = [("EVAL", script, 1, "{%s}" % tag) for tag in "abc"] * 10
+        before = self.batches()
+        wait_until(lambda: self.c.pipeline(calls) and self.batches() > before, 30, "a batch")
+        worker = self.block("BLPOP", "a", 0)
+        self.c.ok("RPUSH", "a", "job")
+        self.assertEqual(worker.read(), [b"a", b"job"])
+        aborted = self.proxy.info()["batches_aborted"]
+        with self.assertBatches(10):
+            self.assertNoErrors(self.c.pipeline(calls))
+        self.assertEqual(self.proxy.info()["batches_aborted"], aborted)
+
     def test_time_advances_between_calls_on_one_key(self):
         self.warm_up(WINDOW)
         with self.assertBatches(10):
