@@ -163,15 +163,17 @@ class Repromoted(Base):
             finally:
                 proxy.proc.send_signal(signal.SIGCONT)
             reply = c.read()
-        self.assertEqual(primary("GET", "k"), b"old")
-        return reply
+        return reply, primary("GET", "k")
 
     @pytest.mark.core
     @pytest.mark.long
     def test_durable(self):
         for proxy_notices in (False, True):
-            reply = self.lose_write(lambda c: c.cmd("SET", "k", "new"), lambda primary: primary("GET", "k") == b"new", proxy_notices)
-            self.assertError(reply, "INDOUBT")
+            reply, value = self.lose_write(lambda c: c.cmd("SET", "k", "new"), lambda primary: primary("GET", "k") == b"new", proxy_notices)
+            if reply == b"OK":  # The proxy has asked the first successor in time, which proved that it may resend the write.
+                self.assertEqual(value, b"new")
+            else:
+                self.assertError(reply, "INDOUBT")
 
     @pytest.mark.core
     @pytest.mark.long
@@ -182,7 +184,9 @@ class Repromoted(Base):
             c.cmd("WAIT", 1, 0)
 
         for proxy_notices in (False, True):
-            self.assert_lost(self.lose_write(send, is_waiting, proxy_notices))
+            reply, value = self.lose_write(send, is_waiting, proxy_notices)
+            self.assert_lost(reply)
+            self.assertEqual(value, b"old")
 
 
 class EmptyShard(Base):
