@@ -10,7 +10,7 @@ checks of that scenario:
 * A scan through a proxy returns every key that existed for the entire scan.
 * Clients never see MOVED, ASK, TRYAGAIN or CLUSTERDOWN, and see no errors at all unless a process fails.
   Only a cross-slot transaction, or a request that has waited for `request-timeout`, may give up on a shard.
-  A script that may have killed its node is not repeated, and fails with TRYAGAIN.
+  A script that may have killed its node is not repeated, and fails with TRYAGAIN. So does a push after a failed write.
 
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
@@ -43,6 +43,7 @@ MAX_SLOTS = 3000
 ALLOWED_ERRORS = {"INDOUBT", "NOREPLICAS"}
 ALLOWED_TRANSACTION_ERRORS = ALLOWED_ERRORS | {"TIMEOUT", "TRYAGAIN", "CLUSTERDOWN"}
 SUSPECT = "it may have caused the failure"
+DEPENDENT = "An earlier write of this pipeline has failed"
 
 
 class MigrationChecker(failover.FailoverChecker):
@@ -59,12 +60,13 @@ class MigrationChecker(failover.FailoverChecker):
             self.fail("connection closed unexpectedly after %r" % (commands,))
         if time.monotonic() - sent >= failover.REQUEST_TIMEOUT_S:
             allowed = allowed | {"TIMEOUT", "CLUSTERDOWN", "TRYAGAIN"}
-        for reply in replies or []:
-            if isinstance(reply, ReplyError):
-                self.errors[reply.code] += 1
-                is_suspect = SUSPECT in reply.text and any(command[0] == "EVAL" for command in commands)
-                if fault_free or not (reply.code in allowed or is_suspect):
-                    self.fail("%r returned %s%r" % (commands, "without a fault: " if fault_free else "", reply))
+        errors = [reply for reply in replies or [] if isinstance(reply, ReplyError)]
+        for position, error in enumerate(errors):
+            self.errors[error.code] += 1
+            is_suspect = SUSPECT in error.text and any(command[0] == "EVAL" for command in commands)
+            is_dependent = DEPENDENT in error.text and position > 0
+            if fault_free or not (error.code in allowed or is_suspect or is_dependent):
+                self.fail("%r returned %s%r" % (commands, "without a fault: " if fault_free else "", replies))
 
     def summary(self):
         errors = ", ".join("%d %s" % (n, code) for code, n in self.errors.items()) or "none"
