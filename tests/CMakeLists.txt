@@ -61,8 +61,8 @@ if(KEYWAY_TESTS)
   add_dependencies(test_failover_plan simulated_lease)
   target_link_libraries(test_failover_plan PRIVATE ${CMAKE_DL_LIBS})
   # `./dev test` leaves the longest ones to CI. Elsewhere, they start first.
-  set(long_tests unit.buffer unit.disk unit.disk_scan unit.failover_plan unit.keyspace_preamble unit.learner unit.machine
-      unit.migration_plan unit.raft_node unit.script_analysis unit.txn_sim)
+  set(long_tests unit.buffer unit.disk unit.disk_scan unit.failover_plan unit.keyspace_preamble unit.learner
+      unit.library_state unit.machine unit.meta_client unit.migration_plan unit.raft_node unit.script_analysis unit.txn_sim)
   set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
   set_tests_properties(${long_tests} PROPERTIES COST 100)
   include(unit/proxy/order_sim/mutations.cmake)

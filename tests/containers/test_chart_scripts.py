@@ -100,6 +100,7 @@ def kill(process):
 
 
 @unittest.skipUnless(shutil.which("redis-cli"), "needs redis-cli")
+@pytest.mark.ci
 class TestScripts(unittest.TestCase):
     @classmethod
     def setUpClass(cls):

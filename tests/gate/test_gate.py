@@ -84,6 +84,7 @@ def test_every_test_is_in_ci_or_in_a_stage():
 
 @pytest.mark.core
 @pytest.mark.once
+@pytest.mark.ci
 def test_every_path_matches_a_file():
     paths = {path.removeprefix(":(exclude)") for stage in ALL_STAGES for path in stage.paths}
     paths |= {word for stage in ALL_STAGES for command in stage.commands for word in re.findall(r"tests/[\w/.]+", command)}

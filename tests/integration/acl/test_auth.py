@@ -100,6 +100,7 @@ class Clients(harness.ProxyTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Nodes(harness.ProxyTest):
     """Nodes that require a password."""
 

@@ -59,6 +59,7 @@ class Unauthenticated(harness.ProxyTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class InternalLibraries(harness.ProxyTest):
     PRIMARIES = 2
     RESERVED = ["keyway_names", "keyway_users"]

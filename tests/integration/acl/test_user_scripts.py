@@ -180,6 +180,7 @@ class UserScriptsTest(harness.ProxyTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class OneSlot(UserScriptsTest):
     def test_eval(self):
         self.compare_scripts(self.eval, exact=True)

@@ -153,6 +153,7 @@ class ServerRules(UsersTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Permissions(UsersTest):
     DIRECTIVES = {"workers": 2, "family": ["carts", "cart:{*}:*"], "request-timeout": 30000}  # a 3 MB script is slow on a loaded host
 
@@ -443,6 +444,7 @@ class Files(UsersTest):
 
 @pytest.mark.tsan
 @pytest.mark.core
+@pytest.mark.ci
 class SharedUsers(UsersTest):
     """Each test starts its own metadata service and two proxies."""
 

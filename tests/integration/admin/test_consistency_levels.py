@@ -11,7 +11,7 @@ from harness import Cluster, Proxy, bin_path, wait_until
 from restart_harness import upgrade
 from stored_data import Deployment
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.ci]
 
 FALLBACK = "Consistency is per-slot, because"
 VALUES = ("default", "strict", "per-slot")

@@ -26,6 +26,7 @@ def drain_status(admin):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Drain(harness.ProxyTest):
     PRIMARIES = 2
 

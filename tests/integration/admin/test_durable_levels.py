@@ -8,7 +8,7 @@ from harness import Cluster, Proxy, ReplyError, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 from stored_data import Deployment
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.ci]
 
 DECLARED = "return redis.call('INCR', KEYS[1])"
 UNDECLARED = "return redis.call('INCR', ARGV[1])"

@@ -259,6 +259,7 @@ class Deployment(EventsTest):
         wait_until(lambda: scrape()("keyway_node_evicted_keys_total", node=primary.addr, shard=shard) > 0)
 
 
+@pytest.mark.ci
 class Service(EventsTest):
     """Needs no Redis nodes: the service only has to store a slot map."""
 

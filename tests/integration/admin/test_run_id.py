@@ -7,6 +7,7 @@ from harness import free_port, parse_info, wait_until
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class RunId(harness.ProxyTest):
     PRIMARIES = 1
     REPLICAS = 1

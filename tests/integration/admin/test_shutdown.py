@@ -13,6 +13,7 @@ LONG_NAME = "n" * 100  # makes the request visible in the kernel's receive queue
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Shutdown(harness.ProxyTest):
     PRIMARIES = 2
 

@@ -24,6 +24,7 @@ LIBRARY = "#!lua name=greetings\nredis.register_function('greet', function(keys,
 TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
 
 
+@pytest.mark.ci
 class BackupAndRestore(BackupTest):
     @classmethod
     def setUpClass(cls):

@@ -91,11 +91,13 @@ def check_verdict(server, name, verdict):
 
 @pytest.mark.core
 @pytest.mark.parametrize("name", ["cache", "limiter", "streams", "recipe"])
+@pytest.mark.ci
 def test_single_slot_workloads_scale(server, name):
     assert check_verdict(server, name, "yes")["cross_slot"] == 0
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_one_leaderboard_does_not_scale(server):
     report = check_verdict(server, "board", "no")
     (advice,) = report["advice"]
@@ -107,6 +109,7 @@ def test_one_leaderboard_does_not_scale(server):
 
 @pytest.mark.core
 @pytest.mark.parametrize("name, has_recipe", [("boards", True), ("transfers", False)])
+@pytest.mark.ci
 def test_cross_slot_workloads_scale_a_little(server, name, has_recipe):
     (advice,) = check_verdict(server, name, "limited")["advice"]
     assert ("leaderboards.md" in advice["reason"]) == has_recipe
@@ -129,6 +132,7 @@ def test_many_bullmq_queues_scale(server):
     ],
     ids=["queue", "database", "tag", "key"],
 )
+@pytest.mark.ci
 def test_the_bottleneck_is_named(server, operation, unit):
     scaling = report_on(server, repeat(operation))["scaling"]
     assert scaling["verdict"] == "no"
@@ -139,6 +143,7 @@ def test_the_bottleneck_is_named(server, operation, unit):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_each_prefix_gets_its_fix(server):
     server("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function(KEYS, ARGV) " + COMPUTED + " end)")
 
@@ -166,18 +171,21 @@ def test_each_prefix_gets_its_fix(server):
 
 @pytest.mark.core
 @pytest.mark.parametrize("value", ["https://" + VALUE, VALUE + ":password"])
+@pytest.mark.ci
 def test_a_value_that_looks_like_a_key_is_not_printed(server, value):
     report = report_on(server, repeat(lambda n: [("EVAL", "redis.call('SET', KEYS[1], KEYS[2])", 2, "link:%d" % n, value)]))
     assert [row["keys"] for row in report["advice"]] == ["* link:*"]
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_keys_that_end_in_a_uuid_share_a_prefix(server):
     report = report_on(server, repeat(lambda n: [("GET", "celery-task-meta-%s" % uuid.uuid5(uuid.NAMESPACE_OID, str(n)))]))
     assert [row["prefix"] for row in report["prefixes"]] == ["celery-task-meta-*"]
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_transactions_are_told_apart_by_client(server):
     def work():
         with server.client() as one, server.client() as other:
@@ -237,6 +245,7 @@ def start_live(server, *options):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_a_live_server_shows_earlier_and_hidden_commands(server):
     with server.client() as c:
         c.pipeline([("SWAPDB", 0, 1), ("DEBUG", "SLEEP", 0), ("CLUSTER", "SLOTS")])
@@ -246,6 +255,7 @@ def test_a_live_server_shows_earlier_and_hidden_commands(server):
 
 @pytest.mark.core
 @pytest.mark.parametrize("boards", [1, 2, 3])
+@pytest.mark.ci
 def test_shared_boards_are_split_however_many_there_are(server, boards):
     report = report_on(server, repeat(lambda n: multi(("HINCRBY", "player:%d" % n, "score", 1), *(("ZINCRBY", "board:" + "abc"[i], 1, n) for i in range(boards)))))
     (row,) = report["advice"]
@@ -254,6 +264,7 @@ def test_shared_boards_are_split_however_many_there_are(server, boards):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_a_full_server_gets_a_verdict_on_memory(server):
     server("EVAL", "for i = 1, 5000 do redis.call('SET', 'page:' .. i, string.rep('x', 600)) end", 0)
     assert assess(server.addr, "--duration", "100ms", "--json")["memory"]["verdict"] == "yes"
@@ -270,6 +281,7 @@ def test_a_full_server_gets_a_verdict_on_memory(server):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_ctrl_c_prints_the_report(server):
     process = start_live(server, "--json")
     server("SET", "a", VALUE)
@@ -299,6 +311,7 @@ def test_it_stops_when_it_falls_behind(server):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_bad_input(server, tmp_path):
     assert "Pass either" in assess(status=USAGE)
     assert "Cannot open" in assess("--file", tmp_path / "missing", status=FAILED)

@@ -37,6 +37,7 @@ class StableCluster(AttachedTest):
     shards = {**AttachedTest.shards, "node_timeout": 15000}
 
 
+@pytest.mark.ci
 class ThroughProxy(StableCluster):
     @classmethod
     def setUpClass(cls):

@@ -107,6 +107,7 @@ def test_rediss_uses_tls():
             assert run(command, "rediss://" + server.addr, *args).returncode == FAILED
 
 
+@pytest.mark.ci
 class Logins(CliTest):
     meta_nodes = 1
     shards = {"primaries": 1, "replicas": 0, "node_timeout": 15000, "user": "default", "password": 'no"des # 1'}

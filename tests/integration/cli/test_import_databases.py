@@ -16,6 +16,7 @@ def in_database(server, number, *command):
         return c(*command)
 
 
+@pytest.mark.ci
 class ImportDatabases(harness.ProxyTest):
     def setUp(self):
         self.cluster.flush()

@@ -82,6 +82,7 @@ class IncompatibleModule(VersionTest):
         self.assertExit(self.cli("node", "add", self.start_node(**self.OLD).addr, "--replica-of", node.addr), FAILED, INCOMPATIBLE)
 
 
+@pytest.mark.ci
 class ProxyIsUpgradedFirst(VersionTest):
     def start_older_module(self):
         settings = os.path.join(harness.temp_dir("older"), "module.conf")

@@ -61,6 +61,7 @@ class Base(harness.ProxyTest):
         return writer
 
 
+@pytest.mark.ci
 class Waits(Base):
     @pytest.mark.core
     def test_only_reads_of_unconfirmed_writes_wait(self):
@@ -158,6 +159,7 @@ class Waits(Base):
             replica.ok("CONFIG", "SET", "maxclients", 1000)
 
 
+@pytest.mark.ci
 class Failovers(Base):
     @pytest.mark.core
     def test_read_is_not_taken_back(self):

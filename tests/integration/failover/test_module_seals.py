@@ -115,6 +115,7 @@ class SealTest(unittest.TestCase):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Seals(SealTest):
     def test_a_write_is_dirty_until_its_member_has_applied_it(self):
         self.lease()
@@ -214,6 +215,7 @@ class Seals(SealTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Pops(SealTest):
     """A waiter that has not sent its seal stands for a replication stream that ends before that seal."""
 

@@ -55,6 +55,7 @@ def describe(client, pattern="*"):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class DatabaseCosts(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):

@@ -13,6 +13,7 @@ from harness import Worker, slot_of, wait_until
 from meta_harness import SECRET, MetaCluster
 
 
+@pytest.mark.ci
 class Listings(harness.ProxyTest):
     """The service and the proxy have their default settings."""
 

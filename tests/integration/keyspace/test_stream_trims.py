@@ -7,6 +7,7 @@ from cross_slot_comparison import ComparisonTest, multi
 
 
 @pytest.mark.once
+@pytest.mark.ci
 class Trims(ComparisonTest):
     @classmethod
     def setUpClass(cls):

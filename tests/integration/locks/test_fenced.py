@@ -80,6 +80,7 @@ def tearDownModule():
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Tokens(FencedTest):
     def test_a_stale_token_is_rejected_after_the_record_is_lost(self):
         stale, current = self.stale_and_current()
@@ -263,6 +264,7 @@ class Tokens(FencedTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class ScriptsAndTransactions(FencedTest):
     @pytest.mark.core
     def test_no_integer_is_rounded(self):

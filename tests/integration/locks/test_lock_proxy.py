@@ -304,6 +304,7 @@ def unordered(reply):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Fenced(LockProxyTest):
     def setUp(self):
         super().setUp()

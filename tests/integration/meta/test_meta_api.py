@@ -375,6 +375,7 @@ class Tables(MetaTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Failures(MetaTest):
     def setUp(self):
         self.addCleanup(self.meta.heal)

@@ -57,6 +57,7 @@ class Load:
         return self.checker.failures
 
 
+@pytest.mark.ci
 class Levels(harness.unittest.TestCase):
     def cluster(self, n, env=None, **directives):
         cluster = MetaCluster(n, {**LONG_TIMEOUTS, **directives}, start=False, env=env)

@@ -64,6 +64,7 @@ class AtomicTest(unittest.TestCase):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class StoredByOlderRelease(AtomicTest):
     def store(self, step, fields):
         record = "move %s total=1 moved=0 left=0 keys=0 atomic=yes %s %s>%s:%d" % (step, fields, self.source.id, self.target.id, self.slot)

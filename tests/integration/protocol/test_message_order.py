@@ -39,6 +39,7 @@ def publishers(number):
 WAYS = len(publishers(0))
 
 
+@pytest.mark.ci
 class MessageOrder(ComparisonTest):
     SHARED_SETTINGS = {"channels-spread": "one"}
 
@@ -163,6 +164,7 @@ class MessageOrder(ComparisonTest):
         self.assertError(self.c("EVAL_RO", "return redis.call('PUBLISH', 'events', 1)", 1, THIRD), "ERR Write commands are not allowed")
 
 
+@pytest.mark.ci
 class SpreadMessageOrder(MessageOrder):
     SHARED_SETTINGS = {"channels-spread": "all"}
     test_a_write_and_its_readers_wait_for_the_message_but_not_for_long = None
@@ -170,6 +172,7 @@ class SpreadMessageOrder(MessageOrder):
     test_a_node_gets_the_counts_again_after_a_lost_connection = None
 
 
+@pytest.mark.ci
 class BroadcastMessageOrder(MessageOrder):
     SHARED_SETTINGS = {"channels-spread": "no"}
 

@@ -48,6 +48,7 @@ class SmallLimitsTest(harness.ProxyTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class OversizedRequests(SmallLimitsTest):
     def test_a_huge_lock_command(self):
         huge = b"n" * (17 * MB)
@@ -123,6 +124,7 @@ class OversizedRequests(SmallLimitsTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class OversizedSteps(SmallLimitsTest):
     """The client's request fits, but what the proxy builds for it does not."""
 

@@ -136,6 +136,7 @@ class WriteThenRead(Base):
             self.assertEqual(c.read_n(20000), [VALUE] * 20000)
 
 
+@pytest.mark.ci
 class Memory(Base):
     def test_maxmemory_clients(self):
         """maxmemory-clients closes and logs the largest client, and keeps the others."""

@@ -28,6 +28,7 @@ def assert_names_replacement(text, name):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_all_checks_have_the_same_settings():
     source = (docs.REPO / "base/config/removed.c").read_text()
     tasks = (ROLES / "keyway_cluster/tasks/check_removed.yml").read_text()
@@ -39,6 +40,7 @@ def test_all_checks_have_the_same_settings():
 
 @pytest.mark.core
 @pytest.mark.parametrize("name", REPLACEMENTS)
+@pytest.mark.ci
 def test_a_metadata_node_does_not_start_with_one(name):
     directory = Path(temp_dir("removed"))
     (directory / "meta.conf").write_text(f"{name} 12345678\n")
@@ -50,6 +52,7 @@ def test_a_metadata_node_does_not_start_with_one(name):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 def test_a_stored_value_harms_nothing_and_can_be_deleted(request):
     def cli(*args):
         argv = [bin_path("keyway-cli"), *args, "--meta", meta.addresses()[0]]
@@ -112,6 +115,7 @@ def create_host(files):
         ),
     ],
 )
+@pytest.mark.ci
 def test_playbook_searches_every_source_of_settings(files, places):
     directory, env = create_host(files)
     output = subprocess.check_output([ROLES / "keyway_cluster/files/find_settings.py", directory, *REPLACEMENTS], env=env, text=True)

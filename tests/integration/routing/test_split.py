@@ -11,6 +11,7 @@ import harness
 
 @pytest.mark.tsan
 @pytest.mark.core
+@pytest.mark.ci
 class Split(harness.ProxyTest):
     DIRECTIVES = {"request-timeout": 60000}  # under TSan on a busy host, 10,000 parts take seconds
 

@@ -25,6 +25,7 @@ def usages():
     return {name: (len(keys.split()), args.split()) for name, keys, args in found}
 
 
+@pytest.mark.ci
 class Library(harness.ProxyTest):
     REPLICAS = 1
     NODE_TIMEOUT = 5000

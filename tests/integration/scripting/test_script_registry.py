@@ -65,6 +65,7 @@ class TwoProxies(harness.ProxyTest):
         return next((row for row in rows if digest_or_name in (row["sha1"], row["name"])), None)
 
 
+@pytest.mark.ci
 class Registry(TwoProxies):
     @pytest.mark.core
     def test_loaded_script_runs_on_other_proxy(self):

@@ -83,6 +83,7 @@ class PerSlotTest(ModeTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Pushes(PerSlotTest):
     def test_push_waits_for_every_kind_of_store(self):
         for store in (
@@ -180,6 +181,7 @@ class PushesInFamilies(PerSlotTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class SplitReads(PerSlotTest):
     def read_during_write(self, *commands):
         """Returns the replies of a pipeline that meets the lock on b, whose holder then sets a and b."""

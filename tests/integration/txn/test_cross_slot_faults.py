@@ -19,6 +19,7 @@ from held_transactions import blocked_clients, error_replies, has_locks, has_rec
 from meta_harness import pairs
 
 
+@pytest.mark.ci
 class HeldTransactions(FaultTest):
     # ---- Recovery
 

@@ -20,6 +20,7 @@ MEMBERS = {b"m%d" % i for i in range(SIZE)}
 CALL = "return redis.pcall(unpack(ARGV))"
 
 
+@pytest.mark.ci
 class Drafts(AttachedTest):
     """The keys a and d are on one shard, and b and c on the other."""
 

@@ -10,6 +10,7 @@ from held_transactions import PARTICIPANT, FaultTest, break_sealed_connections, 
 REPLIES = {"MULTI": [70, 130], "script": 130, "script in hops": [130], "undeclared key": 70}
 
 
+@pytest.mark.ci
 class KeptReplies(FaultTest):
     def hold_after_participant_has_run(self, commands, client=None, hold=None):
         """The proxy has the reply to the participant's step, and waits for its replica."""

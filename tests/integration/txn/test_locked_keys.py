@@ -104,6 +104,7 @@ class LockTest(harness.ProxyTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Retries(LockTest):
     def test_write_that_is_rejected_after_a_disconnect_still_runs(self):
         client = self.client()

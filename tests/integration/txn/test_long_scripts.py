@@ -55,6 +55,7 @@ ENDINGS = (
 )
 
 
+@pytest.mark.ci
 class LongScripts(ComparisonTest):
     def commands(self):
         """Counts the nodes' commands, without those that the proxy and the metadata service send on timers."""

@@ -46,6 +46,7 @@ def as_slot_script(commands, counter, queue, job):
     return [(name, script.replace("redis.call('INCR', KEYS[1]) ", ""), *arguments)]
 
 
+@pytest.mark.ci
 class MergedWaiters(FaultTest):
     @classmethod
     def setUpClass(cls):

@@ -798,6 +798,7 @@ class Commands(ModuleTest):
         self.assertEqual(self.c("EVAL", CALL, 0, "KW.ENTER"), b"OK")
 
 
+@pytest.mark.ci
 class Replication(ModuleTest):
     PRIMARIES = 1
     REPLICAS = 1

@@ -96,6 +96,7 @@ class PartTest(unittest.TestCase):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Steps(PartTest):
     def test_a_part_locks_its_keys_until_it_is_applied(self):
         part = self.prepare(("SET", "a", 1), ("INCR", "b"), ("LPUSH", "a", "x"), ("GET", "c"), entry("GET", "d", flags=RESP3))
@@ -434,6 +435,7 @@ class Eviction(PartTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Failover(PartTest):
     REPLICAS = 1
 
@@ -484,6 +486,7 @@ class Failover(PartTest):
 
 
 @pytest.mark.core
+@pytest.mark.ci
 class Restart(unittest.TestCase):
     def test_a_restarted_node_has_its_locks(self):
         for appendonly in ("yes", "no"):

@@ -66,6 +66,7 @@ class StreamTest(ComparisonTest):
         return len(torn)
 
 
+@pytest.mark.ci
 class Default(StreamTest):
     SHARED_SETTINGS = {"databases-spread": 2}
 
@@ -190,6 +191,7 @@ class WithoutMetadataService(StreamTest):
             self.assertError(self.c(*command), "CROSSSLOT")
 
 
+@pytest.mark.ci
 class Strict(StreamTest):
     def setUp(self):
         super().setUp()

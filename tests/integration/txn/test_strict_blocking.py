@@ -95,6 +95,7 @@ class Cost(ComparisonTest):
                 self.assertEqual(bool(self.c.ok("XPENDING", keys[0], "g", "-", "+", 9, "me")), not change)
 
 
+@pytest.mark.ci
 class Outages(FaultTest):
     """`default` serves what `per-slot` would. An explicit `strict` fails."""
 
