@@ -93,7 +93,7 @@ enum kw_batch_verb {
     KW_BATCH_APPLY,   /* runs a part that has its turn, and leaves a marker: APPLIED, AGAIN, QUEUED or ABORTED */
     KW_BATCH_ABORT,   /* deletes the record, or leaves a tombstone: ABORTED, or TAKEN if a recovery has the part */
     KW_BATCH_RESOLVE, /* takes over a part that has its turn, and aborts any other: TAKEN or ABORTED */
-    KW_BATCH_PURGE,   /* deletes the record, even if it is taken over, and leaves a marker alone: DONE */
+    KW_BATCH_PURGE,   /* deletes the record, even if it is taken over, and lets a marker expire: DONE */
     KW_BATCH_FORGET,  /* deletes the marker: DONE */
     KW_BATCH_EXPIRE,  /* gives the marker a tombstone's lifetime: DONE */
     KW_BATCH_LIST, /* ignores the other fields: DONE, with the start of each old record or marker, up to its entries */

@@ -405,7 +405,7 @@ class Run:
         (primary, *_), (other, *_), *_ = self.replaceable_shards()
         if not self.meta.leader().keyway("OPS"):  # a migration raises the epochs by itself
             other("CLUSTER", "BUMPEPOCH")
-            wait_until(self.cluster.epochs_settled, 30, "the epochs to settle")
+            wait_until(lambda: self.cluster.epochs_settled([node for _, node in self.members()]), 30, "the epochs to settle")
         self.checker.begin_fault()
         with stale_claims.freeze_in_script(primary, bumps=not self.meta.leader().keyway("OPS")):
             self.wait_replaced(primary)
@@ -587,7 +587,9 @@ class Run:
 
     def final_check(self):
         data.finish(self)
-        wait_until(lambda: not self.leftovers(), 40, "all transactions to finish: %r" % self.leftovers()[:5])
+        with contextlib.suppress(harness.WaitTimeout):
+            wait_until(lambda: not self.leftovers(), 40)
+        assert not self.leftovers(), "unfinished after 40 s: %r" % self.leftovers()[:5]
         with self.proxies[0].client() as c:
             self.check_data(c)
 

@@ -985,9 +985,9 @@ class Cluster:
             node.wait_ready()
         return self.wait_ok()
 
-    def epochs_settled(self):
-        """Returns True if all live nodes agree on the current epoch and the primaries have distinct config epochs."""
-        live = self.live_nodes()
+    def epochs_settled(self, nodes=None):
+        """Returns True if all live nodes, or these, agree on the current epoch and the primaries have distinct config epochs."""
+        live = nodes or self.live_nodes()
         infos = [parse_info(n("CLUSTER", "INFO")) for n in live]
         epochs = [i["cluster_my_epoch"] for n, i in zip(live, infos) if n.info("replication")["role"] == "master"]
         return len({i["cluster_current_epoch"] for i in infos}) == 1 and len(set(epochs)) == len(epochs)

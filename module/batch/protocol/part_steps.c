@@ -101,8 +101,11 @@ static void serve_marker(struct kw_part_node *node, const struct kw_part_step *s
         kw_part_reply_from_marker(node, marker, step->verb == KW_BATCH_APPLY);
         return;
     }
-    if (step->verb == KW_BATCH_FORGET) kw_part_store_remove(node, marker);
-    if (step->verb == KW_BATCH_EXPIRE) kw_part_store_expire_marker(node, marker);
+    /* A recovery purges a batch if another of its markers is gone. It would otherwise find this one forever. */
+    if (step->verb == KW_BATCH_FORGET)
+        kw_part_store_remove(node, marker);
+    else
+        kw_part_store_expire_marker(node, marker);
     kw_part_reply_status(node, KW_BATCH_DONE);
 }
 

@@ -159,6 +159,15 @@ class Steps(PartTest):
         self.assertNotIn(first.header, list_parts(self.c))
         self.assertEqual(self.c(*first.step(ABORT)), applied(RECOVERY))
 
+    def test_a_purged_marker_is_not_recovered_again(self):
+        """A recovery purges the last marker of a batch, because it takes the forgotten ones for an abort."""
+        part = self.prepare(("INCR", "a"))
+        self.assertEqual(self.c(*part.step(APPLY)), applied(2, b":1\r\n"))
+        wait_until(lambda: part.header in list_parts(self.c))
+        self.assertEqual(self.c(*part.step(PURGE)), b"D")
+        self.assertNotIn(part.header, list_parts(self.c))
+        self.assertEqual(self.c(*part.step(ABORT)), applied(2))
+
     def test_a_marker_keeps_large_replies_only_for_a_recovery(self):
         value = b"x" * 100_000
         self.c.ok("SET", "a", value)
