@@ -498,9 +498,10 @@ void kw_listing_on_key_event(rm_context *context, int type, const char *event, r
         kw_key_index_note_replacement();
 }
 
+/* A fenced node may have dropped its slots, which would end a scan early. */
 void kw_listing_tick(void) {
     kw_key_set_collect_garbage();
-    if (!kw_context_is_busy()) kw_key_index_maintain(TICK_BUDGET);
+    if (!kw_context_is_busy() && !kw_fence_is_rejecting) kw_key_index_maintain(TICK_BUDGET);
 }
 
 void kw_listing_print_info(rm_info_context *info, long long hidden_keys) {

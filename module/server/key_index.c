@@ -7,6 +7,8 @@
  *
  * Some keys disappear without an event: another module deletes them, or their slot is lost. The server's number of keys
  * shows that. A scan of the node then builds each set again, next to the old one, while the events update both.
+ *
+ * Redis 8.8 leaves the slots that a node does not own out of a scan, but counts their keys. Such a scan is repeated.
  */
 #include "module/server/key_index.h"
 
@@ -32,7 +34,8 @@ static struct {
     long long tolerance;     /* by how much that may be too high although every set is correct */
     bool needs_repair;
     bool may_lack_keys, scan_finds_them;
-    rm_cursor *scan; /* NULL unless sets are being built */
+    rm_cursor *scan;  /* NULL unless sets are being built */
+    size_t seen_keys; /* those that the scan has found, or that were added since it began */
     long long scan_count;
 } state;
 
@@ -84,6 +87,7 @@ static bool update_group(struct group *group, typeof(kw_key_set_add) *change, st
 void kw_key_index_add(struct kw_text name) {
     struct group *group = &groups[kw_key_index_group_of(name)];
     state.expected_keys += update_group(group, kw_key_set_add, name);
+    state.seen_keys++;
     if (is_too_large(&group->names.current) || is_too_large(&group->names.next)) drop(&group->names);
 }
 
@@ -165,11 +169,13 @@ static void start_scan(void) {
     state.needs_repair = false;
     if (!is_needed) return;
     state.scan = rm.ScanCursorCreate();
+    state.seen_keys = 0;
     state.scan_count++;
 }
 
 static void on_scanned(rm_context *context KW_UNUSED, rm_string *key, rm_key *value KW_UNUSED, void *work) {
     ++*(size_t *)work;
+    state.seen_keys++;
     struct kw_text name;
     name.data = rm.StringPtrLen(key, &name.len);
     struct group *group = &groups[kw_key_index_group_of(name)];
@@ -185,11 +191,20 @@ static void finish_building(struct tracked_set *set) {
     *set = (struct tracked_set){.current = set->next};
 }
 
+static void discard_scan(void) {
+    for (struct group *group = groups; group < groups + KW_GROUP_COUNT; group++) {
+        kw_key_set_clear(&group->hashes.next);
+        group->hashes.is_building = false;
+    }
+    kw_key_index_distrust();
+}
+
 static void continue_scan(size_t budget) {
     for (size_t work = 0; rm.Scan(kw_context, state.scan, on_scanned, &work);)
         if (++work >= budget) return;
 
     stop_scan();
+    if (state.seen_keys < node_size()) discard_scan();
     if (state.scan_finds_them) state.may_lack_keys = false;
     for (struct group *group = groups; group < groups + KW_GROUP_COUNT; group++) {
         finish_building(&group->hashes);

@@ -69,6 +69,23 @@ class DatabaseCounts(harness.ProxyTest):
         wait_until(lambda: self.used(source) == set(), what="the repair")
         self.assertSizes({}, 14)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    @pytest.mark.once
+    def test_a_scan_while_the_server_hides_the_keys(self):
+        """Redis 8.8 scans only the slots that it owns, and a primary without a lease drops them."""
+        node = self.start(1, program=harness.newer_server("redis-8.8"))
+        many = [stored(3, str(i)) for i in range(5000)]  # the index drops their names, and collects the last one again
+        node("MSET", stored(3), 1, *(word for key in many for word in (key, 1)))
+        with node.client() as c:
+            self.assertNoErrors(c.pipeline([("DEL", *many), ("CLUSTER", "DELSLOTSRANGE", 0, 16383)]))
+            wait_until(lambda: node.info("keyway")["keyway_index_scans"] != "0", what="a scan")
+            c.ok("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        self.cluster.wait_ok()
+        wait_until(lambda: self.c("GET", neighbor(1)) == b"0", what="the proxy to find the slots")
+        self.assertEqual(self.c.pipeline([("SELECT", 3), ("KEYS", "*"), ("DBSIZE",), ("SELECT", 0)]), [b"OK", [b"k"], 1, b"OK"])
+        self.assertSizes({3: 1})
+
     def test_evicted_keys(self):
         node = self.start(1)
         self.assertNoErrors(self.c.pipeline([("SELECT", 3), *[("SET", i, "x" * 1000, "EX", 1000) for i in range(3000)]]))

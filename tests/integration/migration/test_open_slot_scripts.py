@@ -28,6 +28,8 @@ class OpenSlot(MirroredSlot):
                 if mode == "fenced":
                     command = ("FENCED", "door", self.token, *command)
                 reply = c.pipeline([("MULTI",), command, ("EXEC",)] if mode == "multi" else [command])[-1]
+                while isinstance(reply, harness.Push):
+                    reply = c.read()
                 replies[key] = reply[0] if isinstance(reply, list) else reply
 
         replies = {}
