@@ -127,6 +127,13 @@ class ServerRules(UsersTest):
     def test_database_rules_are_enforced(self):
         if isinstance(self.reference("ACL", "SETUSER", "probe", "db=1"), ReplyError):
             self.skipTest("the server has no db= rules")
+        cluster, meta = harness.Cluster(2), MetaCluster(1)  # MOVE needs the metadata service
+        self.addCleanup(cluster.stop)
+        self.addCleanup(meta.close)
+        meta.attach(cluster)
+        self.proxy = self.start_proxy({"meta-nodes": meta.addresses(), "meta-secret": SECRET}, cluster)
+        wait_until(lambda: self.proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes")
+        self.admin = self.client()
         rules = "+@all db=1,3 ~* (+@all db=2 ~two*)"
         self.reference("ACL", "SETUSER", "ann", "reset", "on", ">pw", *rules.split())
         ours = self.user(rules)

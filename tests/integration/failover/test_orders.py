@@ -302,7 +302,12 @@ class Claims(Base):
             request.send(harness.encode("KEYWAY", "FAILOVER", primary.id, "TO", candidate.id))
             wait_until(lambda: "Promoting " + candidate.addr in self.service.log(), 30, "the choice of the candidate")
             self.service.kill()
-        wait_until(lambda: candidate.info("clients")["blocked_clients"] == "0", 30, "the leader's commands to be dropped")
+
+        def has_paused_commands():
+            """The proxy's wait for a write does not count."""
+            return any(b" flags=b " in line and b" cmd=kw.applied " not in line for line in candidate("CLIENT", "LIST").splitlines())
+
+        wait_until(lambda: not has_paused_commands(), 30, "the leader's commands to be dropped")
         for node in (primary, candidate):
             node("CLIENT", "UNPAUSE")
         recorded = candidate.info("replication")["master_replid"]

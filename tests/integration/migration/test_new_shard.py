@@ -181,7 +181,8 @@ class Base(unittest.TestCase):
         def members():
             return [node["sync"] for node in map(pairs, self.service.keyway("NODES"))].count("in-sync")
 
-        wait_until(lambda: harness.replicas_online(self.cluster.live_nodes()) == members() == count, 30, "the replicas to follow")
+        # Newer servers ignore a replaced primary for a minute.
+        wait_until(lambda: harness.replicas_online(self.cluster.live_nodes()) == members() == count, 90, "the replicas to follow")
 
     def replace_primary(self):
         """Lets a replica finish the migration, and overwrites the keys there."""
