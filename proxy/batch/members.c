@@ -134,7 +134,7 @@ static KW_INLINE void complete(struct kw_batch *batch, struct kw_batch_member *m
         return;
     }
     req->delivery.is_own_error = true;
-    req->tracking.tracked = false;
+    req->tracking.tracked = req->tracking.has_read; /* a batch itself tracks nothing */
     if (KW_UNLIKELY(err || !restore_names(worker, req))) {
         struct kw_pipeline *pipeline = req->pipeline;
         kw_order_queue_remove(req);

@@ -215,13 +215,14 @@ struct kw_frame {
 /* After this long without a reply, commands that can do without a node stop waiting for it. Nothing else follows. */
 enum { KW_UNRESPONSIVE_US = 250 * 1000 };
 
-enum { KW_TRACKING_CLOCK_MASK = (1 << 30) - 1 };
+enum { KW_TRACKING_CLOCK_MASK = (1 << 29) - 1 };
 
 /* The state of a request with KW_REQF_TRACKING; see tracking/reads.c. */
 struct kw_request_tracking {
-    uint32_t at : 30;     /* the low bits of worker->tracking_clock before it ran */
-    uint32_t tracked : 1; /* it has run on a link with CLIENT TRACKING */
-    uint32_t muted : 1;   /* NOLOOP: its client no longer gets the invalidations of its keys */
+    uint32_t at : 29;      /* the low bits of worker->tracking_clock before it ran */
+    uint32_t tracked : 1;  /* it has run on a link with CLIENT TRACKING */
+    uint32_t has_read : 1; /* its last run there was a successful read, so the node reports the next change */
+    uint32_t muted : 1;    /* NOLOOP: its client no longer gets the invalidations of its keys */
 };
 
 /* In the frame of a request with KW_REQF_WRAPPED_SCRIPT, the client's own call starts at this argument. */

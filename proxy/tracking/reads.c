@@ -304,6 +304,7 @@ void kw_tracking_reads_on_answer(struct kw_tracking_feed *feed, struct kw_reques
     if (feed->kind == KW_FEED_NOLOOP && !kw_request_is_read(req)) report_writes(feed, req);
     const struct kw_tracker *tracker = req->pipeline ? kw_tracking_tracker_of(kw_session_of(req->pipeline)) : NULL;
     req->tracking.tracked = true;
+    req->tracking.has_read = req->reply_type != '-' && req->order.is_timed;
     /* After a flush, the reply may come from a node that has lost the slot. */
     if (tracker && in_order && !is_after(feed->worker, tracker->flushed_at, req))
         req->tracking.at = feed->worker->tracking_clock & KW_TRACKING_CLOCK_MASK;

@@ -300,6 +300,18 @@ class Commands(ComparisonTest):
             self.c.ok("MSET", "a", 2, "b", 2)
             self.assertEqual(invalidated | take_invalidations(tracker, self.c), {b"a", b"b"})
 
+    @pytest.mark.core
+    def test_a_read_right_after_a_write_is_cached(self):
+        """Such a read often runs again in a batch, but its first run has made the nodes track the keys."""
+        tracker = self.client()
+        self.assertNoErrors([tracker("HELLO", 3), tracker("CLIENT", "TRACKING", "ON")])
+        for value in range(30):
+            self.c.ok("SET", "a", value)
+            self.assertEqual(tracker("MGET", "a", "b", "c"), [b"%d" % value, None, None])
+            self.assertEqual(take_invalidations(tracker, self.c), set())
+            self.c.ok("DEL", "a")
+            self.assertEqual(take_invalidations(tracker, self.c), {b"a"})
+
     def test_strict_reads_are_cached(self):
         self.c.ok("ACL", "SETUSER", "strict", "on", ">pw", "+@all", "~*", "&*", "consistency=strict")
         self.addCleanup(self.c, "ACL", "DELUSER", "strict")
@@ -307,7 +319,7 @@ class Commands(ComparisonTest):
         self.assertNoErrors(tracker.pipeline([("HELLO", 3, "AUTH", "strict", "pw"), ("CLIENT", "TRACKING", "ON")]))
 
         def is_cached():
-            """A read of keys that have just changed runs again in a batch, and is invalidated at once."""
+            """A read that meets a lock runs in a batch, and is invalidated at once."""
             take_invalidations(tracker, self.c)
             received = tracker.pipeline([("MGET", "a", "b", "c"), ("EXISTS", "a", "b"), ("PING",)])
             while received[-1] != b"PONG":

@@ -229,7 +229,8 @@ class Scripts(harness.ProxyTest):
 
     def test_a_script_that_only_the_node_has(self):
         digest = self.cluster.primary_of(0)("SCRIPT", "LOAD", "return 'only on the node'")
-        self.assertEqual(self.client()("EVALSHA", digest, 1, self.cluster.key(0)).text, "NOSCRIPT No matching script. Please use EVAL.")
+        c, key = self.client(), self.cluster.key(0)
+        self.assertEqual(c("EVALSHA", digest, 1, key).text, self.cluster.primary_of(0)("EVALSHA", "0" * 40, 1, key).text)
 
     def test_script_flush_does_not_overtake_earlier_calls(self):
         c, text = self.client(), "return redis.call('STRLEN', KEYS[1] .. ARGV[1])"
