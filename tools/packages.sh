@@ -15,7 +15,8 @@ packages_test=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev python3-pytest
     python3-pytest-timeout python3-redis python3-prometheus-client openssl)
 packages_format=(clang-format)
 packages_python=(python3)
-packages_lint=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev clang-22 clang-tidy-22 libclang-rt-22-dev python3)
+# The sanitizers need the symbolizer in llvm-22 for their reports, and to apply suppressions.
+packages_lint=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev clang-22 clang-tidy-22 libclang-rt-22-dev llvm-22 python3)
 # CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
 packages_package=("${packages_run[@]}" dpkg-dev file liblz4-dev)
 # For arm64, the RPMs and the apt repository.

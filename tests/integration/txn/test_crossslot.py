@@ -230,7 +230,8 @@ class Scripts(harness.ProxyTest):
     def test_a_script_that_only_the_node_has(self):
         digest = self.cluster.primary_of(0)("SCRIPT", "LOAD", "return 'only on the node'")
         c, key = self.client(), self.cluster.key(0)
-        self.assertEqual(c("EVALSHA", digest, 1, key).text, self.cluster.primary_of(0)("EVALSHA", "0" * 40, 1, key).text)
+        with self.cluster.primary_of(0).client() as direct:
+            self.assertEqual(c("EVALSHA", digest, 1, key).text, direct("EVALSHA", "0" * 40, 1, key).text)
 
     def test_script_flush_does_not_overtake_earlier_calls(self):
         c, text = self.client(), "return redis.call('STRLEN', KEYS[1] .. ARGV[1])"

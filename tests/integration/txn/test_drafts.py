@@ -15,7 +15,7 @@ from cli_harness import AttachedTest
 from cross_slot_comparison import multi, to_argv
 from harness import SEED, ReplyError, slot_of, wait_until
 
-SIZE = 40000
+SIZE = 64000  # members, which is a large value on Valkey too
 MEMBERS = {b"m%d" % i for i in range(SIZE)}
 CALL = "return redis.pcall(unpack(ARGV))"
 

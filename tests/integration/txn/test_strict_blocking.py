@@ -68,13 +68,14 @@ class Cost(ComparisonTest):
             return sum(int(info.get("cmdstat_" + name, "calls=0").split(",")[0][len("calls=") :]) for info in stats for name in names)
 
         names = ("xread", "xreadgroup", "xpending", "xrevrange", "watch")
+        per_stream = 2 if harness.server_release() == "redis-7.0" else 3  # for each of the three that have changed
         for number, head in enumerate([("XREAD",), ("XREAD", "BLOCK", 1), GROUP, (*GROUP, "BLOCK", 1)]):
             self.c.ok(*read(head, keys))
             self.c.pipeline(multi(*[("XADD", key, number + 1, "f", "v") for key in keys[:3]]))
             before = reads()
             self.assertEqual(keys_of(self.c.ok(*read(head, keys, number))), keys[:3])
             self.assertIsNone(self.c(*read(head, keys, "$")))
-            self.assertLessEqual(reads() - before, 6, head)
+            self.assertLessEqual(reads() - before, 3 * per_stream, head)
 
     def test_a_delivery_runs_only_if_all_of_its_streams_have_their_versions(self):
         """A client's transaction reaches the nodes in the same steps as a proxy's delivery."""
