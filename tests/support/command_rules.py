@@ -226,6 +226,7 @@ RULES = {
     "time": (length, CLOCK),
     "lastsave": (kind, CLOCK),
     "object|idletime": (kind, "small integers are shared objects, so their idle time depends on all other keys of the server"),
+    "object|refcount": (kind, "a write that is still being replicated holds a reference"),
     "xadd": (kind, "the id * is the time"),
     "xinfo|consumers": (equal_except_times, CLOCK),
     "xinfo|stream": (equal_except_times, CLOCK),

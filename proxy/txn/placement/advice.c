@@ -101,12 +101,19 @@ static bool is_argument(const struct kw_txn_program *program, const struct kw_tx
     return knows_all_uses || is_number(name);
 }
 
+/* A script's deferred writes declare their keys too, but the client has not. */
+static bool client_declares_key(const struct kw_txn_program *program) {
+    for (size_t i = 0; i < program->command_count - program->deferred_count; i++) {
+        if (program->commands[i].slot >= 0) return true;
+    }
+    return false;
+}
+
 static void select_keys(struct selection *selection, const struct kw_txn_program *program,
                         const struct kw_txn_summary *summary) {
-    bool declares_key = false;
+    bool declares_key = client_declares_key(program);
     for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
-        declares_key |= key->declared;
         if (key->name.len == 0 || kw_namespace_is_internal(key->name.data, key->name.len)) continue;
         if (key->declared && is_argument(program, summary, key->name))
             selection->traits |= KW_SAMPLE_HAS_ARGUMENTS;
