@@ -256,18 +256,18 @@ struct kw_link *kw_tracking_feed_link(struct kw_tracking_feed *feed, struct kw_n
     return source ? source->data : NULL;
 }
 
-/* ---- BCAST */
-
-static void open_all(struct kw_tracking_feed *feed) {
+void kw_tracking_feed_open_all(struct kw_tracking_feed *feed) {
     for (struct kw_node *node = feed->worker->nodes; node; node = node->next) {
         if (kw_node_may_have_keys(node) && !node->failed) (void)kw_tracking_feed_link(feed, node);
     }
 }
 
+/* ---- BCAST */
+
 static void replace_sources(struct kw_tracking_feed *feed) {
     for (unsigned i = 0; i < feed->current_size; i++) feed->current[i] = NULL;
     feed->worker->routes.seq++;
-    open_all(feed);
+    kw_tracking_feed_open_all(feed);
 }
 
 /* Adds the prefix to a list without overlaps, unless that covers it. Returns true if it has displaced longer ones. */
@@ -297,7 +297,7 @@ void kw_tracking_feed_add_prefixes(struct kw_tracking_feed *feed, const struct k
         if (feed->current[i] && feed->current[i]->data)
             send_tracking_on(feed->current[i], feed->prefixes.argv + known, feed->prefixes.argc - known);
     }
-    open_all(feed);
+    kw_tracking_feed_open_all(feed);
 }
 
 static void prune(struct kw_tracking_feed *feed) {
@@ -339,5 +339,5 @@ void kw_tracking_feed_tick(struct kw_tracking_feed *feed, bool is_used) {
     if (feed->flush_due_us && now_us >= feed->flush_due_us) finish_flush(feed);
     bool is_prune_due = feed->prune_us && now_us >= feed->prune_us && LIST_EMPTY(&feed->leavers);
     if (!is_used || is_prune_due) prune(feed);
-    if (is_used) open_all(feed);
+    if (is_used) kw_tracking_feed_open_all(feed);
 }

@@ -149,6 +149,8 @@ static inline bool kw_tracking_feed_is_bcast(const struct kw_tracking_feed *feed
 
 /* Returns the feed's link for requests to the node, borrowed, or NULL if it is not ready. */
 struct kw_link *kw_tracking_feed_link(struct kw_tracking_feed *feed, struct kw_node *node);
+/* Opens the feed's missing links to the nodes that may have keys. */
+void kw_tracking_feed_open_all(struct kw_tracking_feed *feed);
 /* Makes every primary report changes under these prefixes too. */
 void kw_tracking_feed_add_prefixes(struct kw_tracking_feed *feed, const struct kw_args *prefixes);
 /* Returns true if every primary has confirmed the feed's prefixes. */

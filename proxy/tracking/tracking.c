@@ -378,6 +378,8 @@ void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *o
         subscribe(tracker);
         settle(tracker);
     } else {
+        /* A part of a split read that waited for its link could join a batch without ever being tracked. */
+        kw_tracking_feed_open_all(&session->worker->tracking->feeds[KW_FEED_READS][session->pipeline.resp3]);
         finish_confirm(tracker, "+OK\r\n");
     }
 }
