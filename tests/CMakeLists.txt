@@ -61,8 +61,9 @@ if(KEYWAY_TESTS)
   add_dependencies(test_failover_plan simulated_lease)
   target_link_libraries(test_failover_plan PRIVATE ${CMAKE_DL_LIBS})
   # `./dev test` leaves the longest ones to CI. Elsewhere, they start first.
-  set(long_tests unit.buffer unit.disk unit.disk_scan unit.failover_plan unit.keyspace_preamble unit.learner
-      unit.library_state unit.machine unit.meta_client unit.migration_plan unit.raft_node unit.script_analysis unit.txn_sim)
+  set(long_tests unit.buffer unit.disk unit.disk_scan unit.draft_sim unit.failover_plan unit.keyspace_preamble
+      unit.learner unit.library_state unit.machine unit.meta_client unit.migration_plan unit.raft_node
+      unit.script_analysis unit.txn_sim)
   set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
   set_tests_properties(${long_tests} PROPERTIES COST 100)
   include(unit/proxy/order_sim/mutations.cmake)
@@ -191,6 +192,23 @@ foreach(source ${fuzz_sources})
     set_tests_properties(fuzzcases.${short} PROPERTIES LABELS corpus)
   endif()
 endforeach()
+
+# The programs of the tests that `./dev test` runs. Most of its time goes into building, so it skips the others.
+if(KEYWAY_TESTS)
+  set_property(TEST fuzzcases.module APPEND PROPERTY LABELS long) # It compiles the module again.
+  add_custom_target(quick_tests)
+  get_property(tests DIRECTORY PROPERTY TESTS)
+  foreach(test ${tests})
+    get_test_property(${test} LABELS labels)
+    string(REGEX REPLACE "^unit\\.([^.]+)$" "test_\\1" program ${test})
+    string(REGEX REPLACE "^fuzzcases" "replay" program ${program})
+    string(REGEX REPLACE "^unit\\." "" program ${program})
+    string(REPLACE "." "_" program ${program})
+    if(NOT "long" IN_LIST labels AND NOT "model" IN_LIST labels)
+      add_dependencies(quick_tests ${program})
+    endif()
+  endforeach()
+endif()
 
 # Static checks. tools/check.sh exits with status 77 if the tool that a check needs is not installed.
 if(KEYWAY_TESTS)
