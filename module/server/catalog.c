@@ -55,9 +55,9 @@ static void read_key_specs(struct catalog_entry *entry, struct kw_text_list spec
                                 .limit = spec_field(text, "\nlimit\r\n:").integer,
                                 .step = spec_field(text, "\nkeystep\r\n:").integer};
         if (kw_text_contains(text, "+not_key\r")) continue;
-        /* Some releases call that of XREAD incomplete, because their own parser is more exact. */
-        bool has_parser = entry->info.has_movable_keys && !entry->info.is_from_module;
-        if (spec.start == 0 || spec.step <= 0 || (!has_parser && kw_text_contains(text, "+incomplete\r")))
+        /* Debian's Redis 8.0 calls those of XREAD and XREADGROUP incomplete, but they equal every other release's. */
+        bool reads_streams = !entry->info.is_from_module && kw_text_is(keyword, "streams");
+        if (spec.start == 0 || spec.step <= 0 || (!reads_streams && kw_text_contains(text, "+incomplete\r")))
             entry->may_hide_keys = true;
         else
             entry->specs[entry->spec_count++] = spec;

@@ -207,8 +207,7 @@ class Filter(ModuleTest):
         lock(self.c, self.a)
         self.assertRejected(self.admin(*unknown))
         self.assertError(self.c("ZUNION", 2, self.a), "^ERR syntax")
-        is_incomplete = "incomplete" in repr(self.admin("COMMAND", "INFO", "xread"))  # as on Debian 13
-        self.assertError(self.c("XREAD", "STREAMS", self.a, self.b, 0), "^LOCKED" if is_incomplete else "^ERR Unbalanced")
+        self.assertError(self.c("XREAD", "STREAMS", self.a, self.b, 0), "^ERR Unbalanced")
 
     def test_calls_in_scripts_need_the_whole_slot_unless_they_enter(self):
         lock(self.c, self.a)
