@@ -51,8 +51,8 @@ def parse(args):
     parser.add_argument("--pairs", type=int, default=40, help="Generate this many pairs (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=1, help="Generate the pairs from this seed (default: %(default)s)")
     parser.add_argument("--only-pairs", action="store_true", help="Run only the generated pairs")
-    parser.add_argument("--busy", nargs="*", choices=[*events_busy.WORKLOADS, "cpu"], metavar="WORKLOAD",
-                        help="Only lose primaries under 50 busy clients, next to release 0.1.0. Choose from %(choices)s (default: all)")  # fmt: skip
+    parser.add_argument("--busy", nargs="*", choices=list(events_busy.WORKLOADS), metavar="WORKLOAD",
+                        help="Only lose primaries under 50 busy clients. Choose from %(choices)s (default: all)")  # fmt: skip
     parser.add_argument("--faults", type=int, default=30, help="Cause this many faults for each busy workload (default: %(default)s)")
     parser.add_argument("--only-keyway", action="store_true", help="Skip Redis Cluster, assume that it needs no operator, and do not compare errors")
     parser.add_argument("--list", action="store_true", help="Print the names instead of running them")
@@ -228,10 +228,10 @@ def write_docs(table, begin=BEGIN, end=END):
 
 def run_busy(options):
     """Returns the targets that were missed."""
-    table, published, missed = events_busy.run(options)
+    table, missed = events_busy.run(options)
     print(table, end="", flush=True)
     if options.write_docs:
-        write_docs(published, BUSY_BEGIN, BUSY_END)
+        write_docs(table, BUSY_BEGIN, BUSY_END)
     return missed
 
 

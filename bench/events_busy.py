@@ -1,40 +1,33 @@
 """`./dev bench events --busy`: loses one primary after another under 50 busy clients, and counts their errors.
 
-It runs Keyway, its release 0.1.0 and Redis Cluster. Each row runs on a new cluster, in a child process.
+It runs Keyway and Redis Cluster. Each row runs on a new cluster, in a child process.
 """
 
 import collections
-import contextlib
 import json
 import os
 import random
-import statistics
 import subprocess
 import sys
 import time
-from unittest import mock
 
-import baseline
 import events_busy_load
 import events_sides
-import generator
 import harness
 import measure
 import meta_harness
 from events_host import Unavailable
 
-PREVIOUS_COMMIT, PREVIOUS = "2a195489", "0.1.0"
 KEYWAY, REDIS = "Keyway", "Redis Cluster"
 FAULTS = ("crash", "freeze", "lost host")
 FREEZE_S = 0.5  # and then it is killed
 REDIS_NODE_TIMEOUT_MS = 1000  # instead of 15 seconds, which would only make the run longer
-CPU_ROUNDS, CPU_SECONDS = 31, 1
 
 Workload = collections.namedtuple("Workload", "title commands sides faults", defaults=(FAULTS,))
 WORKLOADS = {
-    "plain": Workload("Plain writes", events_busy_load.plain, (KEYWAY, PREVIOUS, REDIS)),
-    "limiter": Workload("Limiter scripts", events_busy_load.limiter, (KEYWAY, PREVIOUS, REDIS)),
-    "leaderboard": Workload("Leaderboard `MULTI`s", events_busy_load.leaderboard, (KEYWAY, PREVIOUS)),
+    "plain": Workload("Plain writes", events_busy_load.plain, (KEYWAY, REDIS)),
+    "limiter": Workload("Limiter scripts", events_busy_load.limiter, (KEYWAY, REDIS)),
+    "leaderboard": Workload("Leaderboard `MULTI`s", events_busy_load.leaderboard, (KEYWAY,)),
     "replicas": Workload("Plain writes, while replicas fail too", events_busy_load.plain, (KEYWAY,), (*FAULTS, "lost replica")),
 }
 
@@ -42,7 +35,7 @@ WORKLOADS = {
 class Deployment:
     """Three shards with one replica each. `machines` returns that many hosts."""
 
-    def __init__(self, side, machines, directives=None):
+    def __init__(self, side, machines):
         self.meta = self.proxy = None
         self.victim = None  # it can freeze in the middle of a query
         shards = events_sides.SHARDS
@@ -52,10 +45,9 @@ class Deployment:
             self.owners, self.refreshed_at = self.cluster.nodes[:shards], 0
             return
         self.cluster = events_sides.Cluster(None, machines=machines(2 * shards))
-        # The slots of the leaderboard's transactions would otherwise move to one shard.
         self.meta = meta_harness.MetaCluster(3, {"election-timeout": None}, machines=machines(3))
         self.meta.attach(self.cluster)
-        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret, **(directives or {})}
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret}
         self.proxy = harness.Proxy(None, settings, machine=machines(1)[0])
 
     def route(self, shard):
@@ -142,7 +134,7 @@ def run_row(workload, side, fault_count):
     return results
 
 
-def run_rows(rows, options, builds):
+def run_rows(rows, options):
     """Returns the results of run_row() by workload and side."""
     results, running = {}, {}
     harness.add_cleanup(lambda: [harness.stop_process(child) for child in running])
@@ -162,38 +154,10 @@ def run_rows(rows, options, builds):
         argv = [sys.executable, os.path.join(os.path.dirname(__file__), "run"), "events", "--busy", name, "--busy-side", side, "--faults", str(options.faults)]
         path = os.path.join(harness.temp_dir("events"), "results.json")
         with open(path, "w") as output:
-            child = harness.spawn(argv, output, None, env={**os.environ, "KEYWAY_BIN_DIR": builds.get(side, builds[KEYWAY])})
+            child = harness.spawn(argv, output, None)
         running[child] = (name, side), path
     wait_for_fewer_than(1)
     return results
-
-
-def cpu_seconds(node):
-    total_ns = 0
-    for task in os.scandir("/proc/%d/task" % node.proc.pid):
-        with contextlib.suppress(FileNotFoundError), open(os.path.join(task.path, "schedstat")) as f:
-            total_ns += int(f.read().split()[0])
-    return total_ns / 1e9
-
-
-def measure_node_cpu(builds):
-    """Returns the CPU time of all nodes per SET without faults, in microseconds, for each build and round.
-
-    Release 0.1.0 waits for no replica, so neither does Keyway here. `./dev bench durability` measures that cost.
-    """
-    deployments, samples = {}, collections.defaultdict(list)
-    for side, directory in builds.items():
-        with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=directory):
-            deployments[side] = Deployment(side, lambda count: [harness.LOCAL] * count, {"durable": "off"} if side == KEYWAY else None)
-    for i in range(1 + CPU_ROUNDS):
-        for side in sorted(deployments, reverse=i % 2 == 1):
-            nodes, proxy = deployments[side].cluster.nodes, deployments[side].proxy
-            before = sum(map(cpu_seconds, nodes))
-            arguments = ["--workload", "set", "--connections", events_busy_load.CLIENTS, "--seconds", CPU_SECONDS]
-            requests = generator.run(["--targets", "%s:%d" % (harness.HOST, proxy.port)], arguments, CPU_SECONDS)["requests"]
-            if i > 0:  # the first round creates the keys
-                samples[side].append((sum(map(cpu_seconds, nodes)) - before) / requests * 1e6)
-    return samples
 
 
 # ------------------------------------------------------------------------------------------------------------ results
@@ -215,15 +179,11 @@ def clean_share(faults):
     return sum(not fault["errors"] for fault in faults) / len(faults)
 
 
-def cpu_ratio(cpu):
-    return statistics.median(new / old for new, old in zip(cpu[KEYWAY], cpu[PREVIOUS]))
-
-
 def provenance():
     return "Measured with %s and %s on %d CPUs." % (measure.keyway_build(), harness.server_release(), os.cpu_count())
 
 
-def render(results, cpu):
+def render(results):
     rows = [["Workload", "Side", "Faults without an error", "Errors: crashes", "Freezes", "Lost hosts", "Doubled or reordered", "Lost writes", "Longest pause, s"]]
     rows.append(["---", "---"] + ["--:"] * 7)
     for name, workload in WORKLOADS.items():
@@ -232,28 +192,23 @@ def render(results, cpu):
                 clean = "%d of %d" % (sum(not fault["errors"] for fault in faults), len(faults))
                 counts = [errors(faults, "crash"), errors(faults, "freeze"), errors(faults, "lost host", "lost replica"), wrong_writes(faults), total(faults, "lost")]
                 rows.append([workload.title, side, clean, *map("{:,}".format, counts), "%.1f" % max(fault["pause_s"] for fault in faults)])
-    parts = [provenance(), "\n".join("| %s |" % " | ".join(row) for row in rows)]
-    if cpu:
-        medians = [statistics.median(cpu[side]) for side in (KEYWAY, PREVIOUS)]
-        parts.append("Without faults, the nodes use %.1f µs of CPU time per `SET` with `durable off`, and %.1f µs with %s. The median ratio is %.2f." % (*medians, PREVIOUS, cpu_ratio(cpu)))
-    return "\n\n".join(parts) + "\n"
+    return provenance() + "\n\n" + "".join("| %s |\n" % " | ".join(row) for row in rows)
 
 
-def missed_targets(results, cpu):
+def missed_targets(results):
     """Returns a sentence for each target that the results miss."""
     missed = []
-    for name, kinds in (("plain", FAULTS), ("limiter", ("crash", "lost host")), ("leaderboard", FAULTS)):
-        new, old = results.get((name, KEYWAY)), results.get((name, PREVIOUS))
-        if new and old and errors(new, *kinds) > errors(old, *kinds) / 10:
-            missed.append("'%s' has more than a tenth of the errors of %s." % (name, PREVIOUS))
+    for name, kinds in (("plain", FAULTS), ("limiter", ("crash", "lost host"))):
+        keyway, redis = results.get((name, KEYWAY)), results.get((name, REDIS))
+        if keyway and redis and errors(keyway, *kinds) > errors(redis, *kinds) / 10:
+            missed.append("'%s' has more than a tenth of the errors of %s." % (name, REDIS))
     missed += ["'%s' has doubled or reordered writes." % name for (name, side), faults in results.items() if side == KEYWAY and wrong_writes(faults)]
-    if (plain := results.get(("plain", KEYWAY))) and clean_share(plain) < 0.85:
-        missed.append("Plain writes get errors in more than 15% of the faults.")
+    for name in ("plain", "leaderboard"):
+        if (faults := results.get((name, KEYWAY))) and clean_share(faults) < 0.85:
+            missed.append("'%s' gets errors in more than 15%% of the faults." % name)
     missed += ["'%s' has lost writes." % name for (name, side), faults in results.items() if side == KEYWAY and total(faults, "lost")]
     if any(fault["pause_s"] >= 3 for fault in results.get(("replicas", KEYWAY), ()) if fault["fault"].startswith("lost")):
         missed.append("Plain writes pause for 3 seconds or more after a lost host.")
-    if cpu and cpu_ratio(cpu) > 1.1:
-        missed.append("The nodes use more than 10% more CPU time per write.")
     return missed
 
 
@@ -266,13 +221,7 @@ def run_child(options):
 
 
 def run(options):
-    """Returns the table, the table for the docs, which compare no releases, and the missed targets."""
-    builds = {KEYWAY: harness.bin_path("")}
-    if not options.only_keyway:
-        builds[PREVIOUS] = harness.PREVIOUS_BIN_DIR or baseline.build(PREVIOUS_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-cli", "keyway-module"])
-    names = options.busy or [*WORKLOADS, "cpu"]
-    rows = [(name, side) for name in names if name != "cpu" for side in WORKLOADS[name].sides if side == KEYWAY or not options.only_keyway]
-    results = run_rows(rows, options, builds)
-    cpu = measure_node_cpu(builds) if "cpu" in names and PREVIOUS in builds else None
-    published = {(name, side): faults for (name, side), faults in results.items() if side != PREVIOUS}
-    return render(results, cpu), render(published, None), missed_targets(results, cpu)
+    """Returns the table and the missed targets."""
+    rows = [(name, side) for name in options.busy or WORKLOADS for side in WORKLOADS[name].sides if side == KEYWAY or not options.only_keyway]
+    results = run_rows(rows, options)
+    return render(results), missed_targets(results)

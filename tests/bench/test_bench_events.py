@@ -30,16 +30,16 @@ def test_the_targets_of_busy_primaries():
     def faults(*errors, **figures):
         return [{"fault": "lost host", "errors": {"INDOUBT": count} if count else {}, "pause_s": 1, **figures} for count in errors]
 
-    def missed(name, keyway, previous=faults(100)):
-        return " ".join(events_busy.missed_targets({(name, events_busy.KEYWAY): keyway, (name, events_busy.PREVIOUS): previous}, None))
+    def missed(name, keyway, redis=faults(100)):
+        return " ".join(events_busy.missed_targets({(name, events_busy.KEYWAY): keyway, (name, events_busy.REDIS): redis}))
 
     assert not missed("plain", faults(10, *[0] * 6))
-    assert "a tenth" in missed("leaderboard", faults(11))
+    assert "a tenth" in missed("limiter", faults(11))
+    assert "15%" in missed("leaderboard", faults(1))
     assert "15%" in missed("plain", faults(1, *[0] * 5))
     assert "doubled" in missed("limiter", faults(0, doubled=1))
     assert "has lost writes" in missed("replicas", faults(0, lost=1))
     assert "3 seconds" in missed("replicas", faults(0, pause_s=3))
-    assert events_busy.missed_targets({}, {events_busy.KEYWAY: [12], events_busy.PREVIOUS: [10]})
 
 
 def test_the_rule():

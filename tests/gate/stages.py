@@ -206,7 +206,7 @@ deployment("tidy", "clang-tidy on all sources", [".clang-tidy"], "./dev lint")
 
 rotation("large", "Data of real size, and other slow tests", f"{TEST} --ignore {CHAOS} --ignore {PLANNED} --ignore tests/build -m 'slow and not packages'", parts=3)
 rotation("releases", "The sweep and a failover on every release", f"{TEST} -n 2 -m releases")
-rotation("events", "Ordinary events, next to Redis Cluster", "./dev bench events")
+rotation("events", "Ordinary events, next to Redis Cluster. It updates their table in the docs", "./dev bench events --write-docs")
 rotation("busy-host", "The core tests next to 20 busy processes", f"KEYWAY_TEST_BUSY=20 {TEST} core", f"{TEST} {CHAOS} -k test_overload")
 rotation("cost", "Instructions and system calls per request", "./dev test optimized -n auto -m 'optimized and not (timing or slow)'")
 rotation("redis-8.8", "The core and migration tests on Redis 8.8", f"{TEST} redis-8.8 core", f"{TEST} redis-8.8 {MIGRATION} -n auto -m 'not core and {ORDINARY}'")
