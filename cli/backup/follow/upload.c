@@ -161,7 +161,8 @@ void kw_upload_tend(struct kw_upload *upload) {
         upload->deletion = has_succeeded ? KW_UPLOAD_DELETED : KW_UPLOAD_NO_DELETION;
 
     if (is_ready(&upload->urgent) && upload->segment < upload->writer->sealed_segment) start_urgent(upload);
-    if (is_ready(background) && background->bases.len > 0) start_rclone_copy(upload, background, &background->bases);
+    if (is_ready(background) && background->bases.len > 0 && upload->deletion != KW_UPLOAD_DELETES_NEXT)
+        start_rclone_copy(upload, background, &background->bases);
 }
 
 /* ---- Files */
@@ -172,21 +173,37 @@ void kw_upload_add_base(struct kw_upload *upload, const char *file, bool is_rene
     kw_str_printf(&lane->bases, "%s\n", file);
 }
 
-bool kw_upload_has_segment(const struct kw_upload *upload, int64_t number) {
-    if (!kw_upload_is_enabled(upload)) return true;
-    return upload->segment >= number && upload->urgent.bases.len == 0 && upload->background.bases.len == 0;
+static bool has_base_up_to(const struct kw_upload *upload, const struct kw_upload_lane *lane, int64_t number) {
+    for (struct kw_arg rest = {lane->bases.data, lane->bases.len}; rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (kw_segment_of_base(upload->writer->log, KW_CLI_TEXT("%.*s", (int)line.len, line.data)) <= number)
+            return true;
+    }
+    return false;
 }
 
+/* Later bases must not count. On a slow link, there may always be one that waits. */
+bool kw_upload_has_segment(const struct kw_upload *upload, int64_t number) {
+    if (!kw_upload_is_enabled(upload)) return true;
+    return upload->segment >= number && !has_base_up_to(upload, &upload->urgent, number) &&
+           !has_base_up_to(upload, &upload->background, number);
+}
+
+/* Deletions and uploads of bases take turns, so that neither stops the other if it is slow or keeps failing. */
 bool kw_upload_delete(struct kw_upload *upload, const struct kw_str *files) {
+    struct kw_upload_lane *background = &upload->background;
     if (upload->remote == NULL || upload->deletion == KW_UPLOAD_DELETED) {
         upload->deletion = KW_UPLOAD_NO_DELETION;
         return true;
     }
-    if (is_ready(&upload->background) && upload->background.bases.len == 0) {
+    if (is_ready(background)) {
         const char *const argv[] = {"rclone",      "delete", "--files-from-raw=-", "--no-traverse",
                                     "--retries=1", "--",     upload->remote,       NULL};
-        start(&upload->background, argv, (struct kw_arg){files->data, files->len});
+        start(background, argv, (struct kw_arg){files->data, files->len});
+        background->sent_bytes = 0;
         upload->deletion = KW_UPLOAD_DELETING;
+    } else if (background->pid != 0 && upload->deletion == KW_UPLOAD_NO_DELETION) {
+        upload->deletion = KW_UPLOAD_DELETES_NEXT;
     }
     return false;
 }
@@ -213,6 +230,7 @@ static void stop(struct kw_upload_lane *lane) {
 }
 
 void kw_upload_deinit(struct kw_upload *upload, unsigned wait_ms) {
+    if (upload->deletion == KW_UPLOAD_DELETES_NEXT) upload->deletion = KW_UPLOAD_NO_DELETION;
     for (uint64_t deadline_ms = kw_clock_ms() + wait_ms; kw_clock_ms() < deadline_ms; kw_process_pause_ms(POLL_MS)) {
         kw_upload_tend(upload);
         if (upload->urgent.pid == 0 && upload->background.pid == 0) break;

@@ -27,7 +27,7 @@ struct kw_upload {
     /* Private. The second lane takes what no recent restore point must wait for: renewed bases, and deletions. */
     struct kw_upload_lane urgent, background;
     int64_t sent_segment, sent_point_ms;
-    enum { KW_UPLOAD_NO_DELETION, KW_UPLOAD_DELETING, KW_UPLOAD_DELETED } deletion;
+    enum { KW_UPLOAD_NO_DELETION, KW_UPLOAD_DELETES_NEXT, KW_UPLOAD_DELETING, KW_UPLOAD_DELETED } deletion;
 };
 
 /* Returns false after reporting an error. */
@@ -42,7 +42,7 @@ void kw_upload_add_base(struct kw_upload *upload, const char *file, bool is_rene
 /* Collects the processes that have ended, and starts the next ones. */
 void kw_upload_tend(struct kw_upload *upload);
 
-/* Returns true if the remote has this segment, all earlier ones and every base, or if there is no remote. */
+/* Returns true if the remote has this segment, all earlier ones and their bases, or if there is no remote. */
 bool kw_upload_has_segment(const struct kw_upload *upload, int64_t number);
 
 /* Deletes files, one per line, from an rclone remote. Repeat the call with the same files until it returns true. */

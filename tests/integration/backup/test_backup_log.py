@@ -13,6 +13,7 @@ import subprocess
 import threading
 import time
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -542,6 +543,21 @@ class Operation(LogTest):
 
 
 class OtherOperations(LogTest):
+    def test_retention_is_not_starved_by_uploads_of_new_bases(self):
+        self.source = Deployment(self.addCleanup, 2)
+        remote, slow = Path(temp_dir("remote")), Path(temp_dir("bin")) / "rclone"
+        slow.write_text(f'#!/bin/sh\nsleep 3\nexec {shutil.which("rclone")} "$@"\n')
+        slow.chmod(0o755)
+        self.follow()
+        self.stop_follower()  # The next process saves the metadata again, so it does not need the first segment.
+        first = min(self.directory.glob("*.seg"))
+        with mock.patch.dict(os.environ, PATH=f"{slow.parent}:{os.environ['PATH']}"):
+            self.follow("--keep", "1s", "--base-every", "1s", "--remote", f":local:{remote}")
+        wait_until(lambda: not first.exists(), 90, "the first segment to be deleted")
+        self.stop_follower()
+        self.assertFalse((remote / first.name).exists())
+        self.assertSuccess(self.read("verify", f":local:{remote}"), "is intact")
+
     def test_transfers_with_durable_replicas_families_and_users(self):
         """The temporary cluster gets the settings and the users, and its recovery waits for as many replicas."""
         self.source, target = Deployment(self.addCleanup, 2, 1), Deployment(self.addCleanup, 3, 1)
