@@ -168,7 +168,8 @@ def test_lease_file(request, release):
     node.kill()
     shutil.copy(release / "lease", Path(node.dir) / f"keyway-{node_id}.lease")
     node.start()
-    wait_until(lambda: node.info("keyway")["keyway_lease"] != "off", 60, "the module to read the file")
+    # The lease itself does not stay on. The file names an unknown primary, so the node soon concludes that it was reset.
+    wait_until(lambda: node.info("keyway")["keyway_lease_fences"] != "0", 60, "the module to read the file")
     assert "from another version" not in Path(node.log_path).read_text()
 
 
