@@ -273,6 +273,7 @@ static int dir_open(struct kw_disk *disk, const struct kw_disk_why *why) {
 
 /* Takes the lock, and writes the PID into the lock file for the error message of a second process. */
 static int dir_lock(struct kw_disk *disk, const struct kw_disk_why *why) {
+    KW_ASSERT(disk->dir_fd >= 0);
     char text[32] = "";
     int flags = why->read_only ? O_RDONLY : O_RDWR | O_CREAT;
     disk->lock_fd = openat(disk->dir_fd, KW_DISK_FILE_LOCK, flags | O_CLOEXEC, 0600);

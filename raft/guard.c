@@ -34,6 +34,7 @@ struct kw_raft_guard {
         bool lost; /* it must not be sent */
         raft_term term;
     } loaded;
+    struct raft_message held_transfer; /* a TimeoutNow that arrived early; server_id is 0 if there is none */
     unsigned long long counts[KW_GUARD_RULE_COUNT];
 };
 
@@ -55,8 +56,8 @@ unsigned long long kw_raft_guard_count(const struct kw_raft_guard *guard, unsign
 }
 
 /*
- * ---- elections: rules 12 and 13
- * These rules concern pre-vote (Ongaro's Raft thesis, section 9.6). A node raises its term only after a majority has
+ * ---- elections: rules 12, 13 and 14
+ * The first two concern pre-vote (Ongaro's Raft thesis, section 9.6). A node raises its term only after a majority has
  * confirmed that it has no leader either.
  */
 
@@ -112,6 +113,42 @@ static void guard_tick(struct raft_io *io) {
         count_trigger(guard, KW_GUARD_PRE_VOTE_AGAIN);
     }
     guard->tick(io);
+}
+
+/*
+ * Rule 14, for the sender. To transfer leadership, libraft sends TimeoutNow once, at the follower's next
+ * acknowledgment, even if more entries are in flight. The follower would ignore it, and the leader would reject writes
+ * until the transfer times out. With the flag cleared, libraft tries again at the next acknowledgment.
+ */
+static int send_transfer(struct kw_raft_guard *guard, struct raft_io_send *req, const struct raft_message *message,
+                         raft_io_send_cb cb) {
+    struct raft *raft = guard->options.raft;
+    raft_index match = 0;
+    if (!is_enabled(guard, KW_GUARD_HOLD_TRANSFER) || raft_match_index(raft, message->server_id, &match) != 0 ||
+        match >= message->timeout_now.last_log_index) {
+        return guard->inner.send(&guard->io, req, message, cb);
+    }
+    raft->leader_state.transferring = false;
+    count_trigger(guard, KW_GUARD_HOLD_TRANSFER);
+    cb(req, 0);
+    return 0;
+}
+
+/* Rule 14, for the receiver, which a rolling upgrade needs: a leader of 0.2 sends the message early. */
+static bool receive_transfer(struct kw_raft_guard *guard, const struct raft_message *message) {
+    if (!is_enabled(guard, KW_GUARD_HOLD_TRANSFER)) return true;
+    if (guard->options.raft->last_stored >= message->timeout_now.last_log_index) return true;
+    guard->held_transfer = *message;
+    guard->held_transfer.server_address = ""; /* borrowed, and libraft does not read it */
+    count_trigger(guard, KW_GUARD_HOLD_TRANSFER);
+    return false;
+}
+
+static void release_transfer(struct kw_raft_guard *guard) {
+    struct raft_message message = guard->held_transfer;
+    if (message.server_id == 0 || guard->options.raft->last_stored < message.timeout_now.last_log_index) return;
+    guard->held_transfer.server_id = 0;
+    guard->receive(&guard->io, &message);
 }
 
 void kw_raft_guard_campaign(struct kw_raft_guard *guard) {
@@ -217,6 +254,7 @@ static bool filter_message(struct kw_raft_guard *guard, struct raft_message *mes
     case RAFT_APPEND_ENTRIES_RESULT: return receive_result(guard, message->server_id, &message->append_entries_result);
     case RAFT_REQUEST_VOTE: receive_vote(guard, &message->request_vote); return true;
     case RAFT_REQUEST_VOTE_RESULT: return receive_vote_result(guard, &message->request_vote_result);
+    case RAFT_TIMEOUT_NOW: return receive_transfer(guard, message);
     default: return true;
     }
 }
@@ -342,6 +380,7 @@ static int guard_send(struct raft_io *io, struct raft_io_send *req, const struct
     switch (message->type) {
     case RAFT_APPEND_ENTRIES: return send_append(guard, req, message, cb);
     case RAFT_APPEND_ENTRIES_RESULT: return send_result(guard, req, message, cb);
+    case RAFT_TIMEOUT_NOW: return send_transfer(guard, req, message, cb);
     case RAFT_INSTALL_SNAPSHOT: return send_install(guard, req, message, cb);
     case RAFT_REQUEST_VOTE_RESULT: return send_vote_result(guard, req, message, cb);
     default: return guard->inner.send(io, req, message, cb);
@@ -475,6 +514,7 @@ static void append_done(struct raft_io_append *req, int status) {
     if (status != RAFT_CANCELED) disk_result(guard, "appending to the log", status);
     append->cb(append->outer, status);
     kw_free(append);
+    release_transfer(guard);
 }
 
 static int guard_append(struct raft_io *io, struct raft_io_append *req, const struct raft_entry entries[], unsigned n,

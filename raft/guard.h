@@ -33,9 +33,10 @@ enum kw_raft_guard_rule {
     KW_GUARD_CHANGE_FIRST = 1 << 10,   /* 11: a membership change must be first in its message */
     KW_GUARD_PRE_VOTE_TERM = 1 << 11,  /* 12: reject a pre-vote with the current term, and drop late results */
     KW_GUARD_PRE_VOTE_AGAIN = 1 << 12, /* 13: return to pre-vote after a failed election */
-    KW_GUARD_ALL = 0x1fff,
+    KW_GUARD_HOLD_TRANSFER = 1 << 13,  /* 14: hold TimeoutNow until the follower has stored every entry */
+    KW_GUARD_ALL = 0x3fff,
 };
-enum { KW_GUARD_RULE_COUNT = 13 };
+enum { KW_GUARD_RULE_COUNT = 14 };
 
 struct kw_raft_guard;
 

@@ -21,7 +21,7 @@
 struct kw_raft_node;
 
 /* The limit on an encoded record is well below the 8 MiB of a log segment. */
-enum { KW_RAFT_NODE_RECORD_MAX = 6 * 1024 * 1024, KW_RAFT_NODE_GUARD_RULES = 13 };
+enum { KW_RAFT_NODE_RECORD_MAX = 6 * 1024 * 1024, KW_RAFT_NODE_GUARD_RULES = 14 };
 
 enum kw_raft_node_role { KW_ROLE_FOLLOWER, KW_ROLE_CANDIDATE, KW_ROLE_LEADER, KW_ROLE_STOPPED };
 

@@ -194,10 +194,27 @@ static void on_transfer(struct raft_transfer *transfer) {
         finish(node, node->raft.state == RAFT_LEADER ? KW_ETIMEOUT : 0);
 }
 
+/* Returns 0 if there is no other voter. Under load, libraft would choose the last one, even if it is down. */
+static uint64_t most_current_voter(const struct kw_raft_node *node) {
+    const struct raft_configuration *conf = &node->raft.configuration;
+    uint64_t best = 0;
+    raft_index best_match = 0;
+    for (unsigned i = 0; i < conf->n; i++) {
+        const struct raft_server *server = &conf->servers[i];
+        raft_index match = 0;
+        if (server->role != RAFT_VOTER || server->id == node->options.id) continue;
+        if (raft_match_index(&node->raft, server->id, &match) != 0 || (best != 0 && match <= best_match)) continue;
+        best = server->id;
+        best_match = match;
+    }
+    return best;
+}
+
 int kw_raft_node_members_transfer_leadership(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done,
                                              void *ctx) {
     int code = change_begin(node, id, done, ctx);
     if (code) return code;
     node->change.step = KW_CHANGE_TRANSFERRING;
+    if (id == 0) id = most_current_voter(node);
     return reset_on_error(node, translate_error(raft_transfer(&node->raft, &node->change.transfer, id, on_transfer)));
 }

@@ -2,12 +2,17 @@
 registration, membership, backups, and observing a real Redis Cluster.
 """
 
+import contextlib
 import hashlib
+import itertools
 import os
 import re
 import socket
 import subprocess
+import threading
 import time
+import unittest
+import unittest.mock
 
 import pytest
 
@@ -430,6 +435,51 @@ class Failures(MetaTest):
         self.assertIs(self.meta.wait_leader(old), to)
         self.assertEqual(to.keyway("META", "TRANSFER"), b"OK")
         self.assertIsNot(self.meta.wait_leader(to), to)
+
+
+class TransferUnderLoad(unittest.TestCase):
+    def setUp(self):
+        self.stop, self.writes = threading.Event(), 0
+
+    def write(self, nodes):
+        with contextlib.ExitStack() as stack:
+            for c in itertools.cycle([stack.enter_context(node.raw()) for node in nodes]):
+                while not self.stop.is_set() and not isinstance(c("KEYWAY", "PUT", CONF, "a", "1"), ReplyError):
+                    self.writes += 1
+                if self.stop.wait(0.002):
+                    return
+
+    def transfer_repeatedly(self, nodes):
+        writers = [Worker(self.write, nodes) for _ in range(4)]
+        try:
+            for _ in range(20):
+                leader, writes = self.meta.leader(), self.writes
+                wait_until(lambda writes=writes: self.writes > writes + 20, 30, "writes")
+                self.assertEqual(leader.keyway("META", "TRANSFER"), b"OK")
+                self.meta.wait_leader(leader)
+        finally:
+            self.stop.set()
+            for writer in writers:
+                writer.finish()
+
+    def test_with_entries_in_flight(self):
+        self.meta = self.enterContext(MetaCluster(3, LONG_TIMEOUTS))
+        self.transfer_repeatedly(self.meta.nodes)
+
+    def test_with_a_voter_down(self):
+        self.meta = self.enterContext(MetaCluster(3, LONG_TIMEOUTS))
+        self.meta.nodes[-1].terminate()
+        self.transfer_repeatedly(self.meta.nodes[:-1])
+
+    @pytest.mark.previous_release
+    def test_to_and_from_the_previous_release(self):
+        with unittest.mock.patch.dict(os.environ, KEYWAY_BIN_DIR=harness.PREVIOUS_BIN_DIR):
+            self.meta = self.enterContext(MetaCluster(2, LONG_TIMEOUTS))
+        node = self.meta.followers()[0]
+        node.terminate()
+        node.program = harness.bin_path("keyway-meta")
+        node.start()
+        self.transfer_repeatedly(self.meta.nodes)
 
 
 @pytest.mark.core

@@ -728,6 +728,37 @@ static void test_failed_election_returns_to_pre_vote(void **state) {
     }
 }
 
+static void append_finished(struct raft_io_append *req KW_UNUSED, int status) {
+    assert_int_equal(status, 0);
+    fixture.raft.last_stored++;
+}
+
+static void store_one_entry(void) {
+    struct raft_io_append req;
+    assert_int_equal(fixture.io->append(fixture.io, &req, NULL, 0, append_finished), 0);
+    fixture.append_cb(fixture.append_req, 0);
+}
+
+static void test_early_transfer_waits_for_the_log(void **state KW_UNUSED) {
+    for (int enabled = 0; enabled <= 1; enabled++) {
+        start_guard(enabled ? KW_GUARD_ALL : without(KW_GUARD_HOLD_TRANSFER));
+        struct raft_message message = {
+            .type = RAFT_TIMEOUT_NOW, .server_id = 2, .timeout_now = {.term = 5, .last_log_index = 12}};
+        fixture.raft.last_stored = 10;
+        fixture.receive(fixture.io, &message);
+        store_one_entry();
+        assert_int_equal(fixture.receives, !enabled);
+        store_one_entry();
+        assert_int_equal(fixture.receives, 1);
+        assert_int_equal(fixture.received.server_id, 2);
+        assert_int_equal(fixture.received.timeout_now.last_log_index, 12);
+        fixture.receive(fixture.io, &message);
+        store_one_entry();
+        assert_int_equal(fixture.receives, 2);
+        stop_guard();
+    }
+}
+
 static void test_campaign_expires_the_timeout(void **state) {
     (void)state;
     start_guard(KW_GUARD_ALL);
@@ -759,6 +790,7 @@ int main(void) {
         cmocka_unit_test(test_pre_vote_is_rejected_with_current_term),
         cmocka_unit_test(test_late_pre_vote_result_is_dropped),
         cmocka_unit_test(test_failed_election_returns_to_pre_vote),
+        cmocka_unit_test(test_early_transfer_waits_for_the_log),
         cmocka_unit_test(test_campaign_expires_the_timeout),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
