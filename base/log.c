@@ -294,6 +294,22 @@ void kw_log_about(const char *subject, enum kw_log_level level, const char *fmt,
     va_end(args);
 }
 
+void kw_log_and_exit(const char *fmt, ...) {
+    char raw[TEXT_SIZE], text[TEXT_SIZE];
+    va_list args;
+    va_start(args, fmt);
+    vsnprintf(raw, sizeof(raw), fmt, args);
+    va_end(args);
+    kw_log(KW_LOG_WARNING, "%s", raw);
+
+    struct stat log, errors;
+    bool is_same_file = fstat(atomic_load(&log_fd), &log) == 0 && fstat(STDERR_FILENO, &errors) == 0 &&
+                        log.st_dev == errors.st_dev && log.st_ino == errors.st_ino;
+    kw_printable_copy(text, sizeof(text), kw_arg_of(raw));
+    if (!is_same_file) fprintf(stderr, "%s\n", text);
+    _exit(1);
+}
+
 void kw_log(enum kw_log_level level, const char *fmt, ...) {
     if (!kw_log_enabled(level)) return;
     va_list args;

@@ -40,6 +40,12 @@ bool kw_log_enabled(enum kw_log_level level);
 /* Writes one line; the text is quoted as printable.h describes. Thread-safe. */
 void kw_log(enum kw_log_level level, const char *fmt, ...) KW_PRINTF(2, 3);
 
+/*
+ * Logs a warning, and exits with status 1. It also prints the text to standard error, which a hot restart reports,
+ * unless the log is the same file.
+ */
+[[noreturn]] void kw_log_and_exit(const char *fmt, ...) KW_PRINTF(1, 2);
+
 /* Like kw_log, with a prefix such as "node 10.0.0.7:7001". JSON and the journal also record `subject` as a field. */
 void kw_log_about(const char *subject, enum kw_log_level level, const char *fmt, ...) KW_PRINTF(3, 4);
 

@@ -13,7 +13,7 @@ static const struct {
 } removed[] = {
     {"cross-slot-max-hops", "Scripts no longer have a hop limit. To end an endless one, run `keyway-cli transactions abort`"},
     {"move-together-for", "Slots no longer move automatically. To keep related keys on one shard, use a hash tag, a key family or a numbered database"},
-    {"mset-atomic", "MSET and MGET are now atomic by default. Set 'consistency strict' instead while proxies of 0.2 remain, or if the cluster is not attached"},
+    {"mset-atomic", "MSET and MGET are now atomic by default. If it was 'yes', set 'consistency strict' instead while proxies of 0.2 remain, or if the cluster is not attached"},
     {"secret", "Use 'meta-secret' instead"},
     {"secret-also", "Use 'meta-secret-also' instead"},
 };

@@ -273,13 +273,17 @@ static const char *given_value(const struct kw_config *cfg, size_t index, char b
 }
 
 void kw_config_runtime_each_changed(const struct kw_config *cfg, kw_config_change_fn *visit, void *ctx) {
+    struct kw_config *defaults = kw_config_new(cfg->rows, cfg->row_count, NULL);
     for (size_t i = 0; i < cfg->row_count; i++) {
+        const struct kw_config_row *row = &cfg->rows[i];
         char numbers[2][KW_CONFIG_NUMBER_SIZE];
         const char *value = given_value(cfg, i, numbers[0]), *in_file = given_value(cfg->file, i, numbers[1]);
-        if (!value || !(cfg->rows[i].flags & KW_CONFIG_MUTABLE)) continue;
-        if (cfg->states[i].overridden || !in_file || strcmp(value, in_file) != 0)
-            visit(ctx, cfg->rows[i].name, value, in_file);
+        if (!value || !(row->flags & KW_CONFIG_MUTABLE)) continue;
+        /* A value that was set back to the default must not replace the default of another version. */
+        const char *loaded = in_file ? in_file : kw_config_value_format(row, kw_config_peek(defaults, row), numbers[1]);
+        if (cfg->states[i].overridden || strcmp(value, loaded) != 0) visit(ctx, row->name, value, in_file);
     }
+    kw_config_free(defaults);
 }
 
 int kw_config_runtime_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,

@@ -1,8 +1,6 @@
 /* Each thread has its own pointer to the families, so they never change in the middle of a command. */
 #include "proxy/families/switch.h"
 
-#include <unistd.h>
-
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/family_patterns.h"
@@ -121,11 +119,9 @@ static void switch_to(struct kw_server *server, const struct kw_stored_families 
     struct kw_families *families = kw_families_new(lines, error, sizeof(error));
     kw_free(lines);
     if (!families) {
-        kw_log(
-            KW_LOG_WARNING,
+        kw_log_and_exit(
             "Exiting: cannot read the cluster's key families (%s). Run the same Keyway version as the other proxies.",
             error);
-        _exit(1);
     }
     add_version(server, families, stored->is_on_nodes ? stored->version : 0, stored->lines);
     kw_log(KW_LOG_NOTICE, "Key families updated (%zu active).", kw_families_count(families));

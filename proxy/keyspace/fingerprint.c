@@ -5,7 +5,6 @@
 #include "proxy/keyspace/fingerprint.h"
 
 #include <string.h>
-#include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/log.h"
@@ -79,12 +78,11 @@ static void on_listed(void *ctx, const redisReply *reply) {
     const char *code = library && library->elements ? library->element[library->elements - 1]->str : NULL;
     if (code && strcmp(code, check->code.data) != 0) {
         const char *local = settings_in(check, check->code.data), *recorded = settings_in(check, code);
-        kw_log(KW_LOG_WARNING,
-               "Exiting: this proxy's key family and database settings differ from those recorded on the shards, so "
-               "clients would see different keys. This proxy has [%.*s] and the shards have [%.*s]. Correct the "
-               "configuration, or see docs/develop/families.md to change the recorded settings.",
-               shown_len(local), local, shown_len(recorded), recorded);
-        _exit(1);
+        kw_log_and_exit(
+            "Exiting: this proxy's key family and database settings differ from those recorded on the shards, so "
+            "clients would see different keys. This proxy has [%.*s] and the shards have [%.*s]. Correct the "
+            "configuration, or see docs/develop/families.md to change the recorded settings.",
+            shown_len(local), local, shown_len(recorded), recorded);
     }
     if (code) check->newly_spread = check->formerly_spread = 0;
 }
@@ -94,18 +92,15 @@ static void on_sampled(void *ctx, const redisReply *reply) {
     unsigned database = kw_spread_check_find_database(&check->spread, reply);
     if (!database) return;
     if (kw_namespace_get(database)->spread) {
-        kw_log(
-            KW_LOG_WARNING,
+        kw_log_and_exit(
             "Exiting: database %u is new in 'databases-spread', but has keys, which would become inaccessible. Restore "
             "the previous value, and empty the database before you add it.",
             database);
     } else {
-        kw_log(KW_LOG_WARNING,
-               "Exiting: database %u is no longer in 'databases-spread', but has keys, which would become "
-               "inaccessible. Restore the previous value, and empty the database before you remove it.",
-               database);
+        kw_log_and_exit("Exiting: database %u is no longer in 'databases-spread', but has keys, which would become "
+                        "inaccessible. Restore the previous value, and empty the database before you remove it.",
+                        database);
     }
-    _exit(1);
 }
 
 /* Default settings are never recorded, so this can run at every start. It therefore reads only one page of a scan. */
@@ -126,11 +121,10 @@ static void on_info(void *ctx KW_UNUSED, const redisReply *reply) {
     char lease[16];
     kw_redis_reply_info_text(kw_redis_reply_string(reply), "keyway_lease", lease, sizeof(lease));
     if (lease[0] == '\0' || strcmp(lease, "off") == 0) return;
-    kw_log(KW_LOG_WARNING,
-           "Exiting: the cluster is attached to a metadata service, but this proxy has no 'meta-nodes'. Its clients "
-           "could see other keys and messages than those of the other proxies. Set 'meta-nodes' and 'meta-secret', "
-           "even if the service is down. If it is permanently gone, run `keyway-cli detach --nodes`.");
-    _exit(1);
+    kw_log_and_exit(
+        "Exiting: the cluster is attached to a metadata service, but this proxy has no 'meta-nodes'. Its clients "
+        "could see other keys and messages than those of the other proxies. Set 'meta-nodes' and 'meta-secret', "
+        "even if the service is down. If it is permanently gone, run `keyway-cli detach --nodes`.");
 }
 
 /* Sends `first` to every shard, and then reads its settings. */

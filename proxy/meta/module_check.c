@@ -1,8 +1,6 @@
 /* Sends the query with which each backend connection begins (upstream/link_login.c), before any client is accepted. */
 #include "proxy/meta/module_check.h"
 
-#include <unistd.h>
-
 #include "base/log.h"
 #include "base/module_version.h"
 #include "base/version.h"
@@ -16,16 +14,14 @@ static void on_version(void *ctx, const redisReply *reply) {
     if (!reply || reply->type == REDIS_REPLY_STATUS) return;
     bool is_error = reply->type == REDIS_REPLY_ERROR;
     if (check->refuses_missing && is_error && kw_starts_with(reply->str, reply->len, "ERR unknown command")) {
-        kw_log(KW_LOG_WARNING,
-               "Exiting: a number for 'durable' requires the Keyway module, but a primary lacks it, so writes to its "
-               "shard would fail. Add 'loadmodule' for keyway.so to every node's configuration, or remove 'durable' "
-               "from this proxy's.");
-        _exit(1);
+        kw_log_and_exit(
+            "Exiting: a number for 'durable' requires the Keyway module, but a primary lacks it, so writes to its "
+            "shard would fail. Add 'loadmodule' for keyway.so to every node's configuration, or remove 'durable' "
+            "from this proxy's.");
     }
     if (check->refuses_older && !is_error) {
-        kw_log(KW_LOG_WARNING, "Exiting: the module on a primary is older than this proxy, so its commands would fail. "
-                               "Upgrade the module on all nodes before the proxies.");
-        _exit(1);
+        kw_log_and_exit("Exiting: the module on a primary is older than this proxy, so its commands would fail. "
+                        "Upgrade the module on all nodes before the proxies.");
     }
 }
 

@@ -5,7 +5,6 @@
 #include "proxy/meta/overrides.h"
 
 #include <string.h>
-#include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/config/config.h"
@@ -80,11 +79,9 @@ static void check_setting(struct kw_overrides *overrides, const struct stored_se
     if (row && setting->is_applied) return;
     char *local = current_value(overrides, name);
     if (local && !is_same(local, value)) {
-        kw_log(KW_LOG_WARNING,
-               "Exiting: %s setting '%s' is %s on this proxy but %s in the cluster. Set it to the cluster's "
-               "value, or see docs/develop/%s.md to change it on all proxies.",
-               setting->topic, name, local[0] ? local : "\"\"", value[0] ? value : "\"\"", setting->page);
-        _exit(1);
+        kw_log_and_exit("Exiting: %s setting '%s' is %s on this proxy but %s in the cluster. Set it to the cluster's "
+                        "value, or see docs/develop/%s.md to change it on all proxies.",
+                        setting->topic, name, local[0] ? local : "\"\"", value[0] ? value : "\"\"", setting->page);
     }
     kw_free(local);
 }

@@ -5,8 +5,10 @@
  * The main threads share the control channel:
  *
  *   new: HELLO pid version        old: FORMAT number
- *                                 old: LISTENER*, SETTING name value [value-in-file] (any number of each)
- *                                 old: PREDECESSOR stable-id clients served-slots, START
+ *                                 old: LISTENER* (any number)
+ *                                 old: PREDECESSOR stable-id clients served-slots protected-mode
+ *                                 old: SETTING name value [value-in-file] (any number), START
+ *                                      Version 0.2 sends PREDECESSOR after the settings, and omits its last word.
  *   new: WAITING reason (any number), then READY workers
  *                                 old: USERS configured current, SCRIPT text, ACCEPT next-client-id, LANE*
  *                                 old: PENDING* port-kind, SENTINEL* field value ... (any number of each)

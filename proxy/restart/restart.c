@@ -231,10 +231,10 @@ static void send_startup_state(struct kw_restart *restart) {
     struct collector settings = {restart->server, &restart->sent_settings, control};
     kw_channel_command(control, -1, "FORMAT %d", KW_RESTART_FORMAT);
     kw_listening_each(send_listener, control);
-    kw_str_clear(settings.messages);
-    kw_config_runtime_each_changed(restart->server->cfg, collect_setting, &settings);
     kw_channel_command(control, -1, "PREDECESSOR %s %zu %u protected-mode", restart->server->info.stable_id,
                        count_clients(restart->server), restart->hooks.served_slots(restart->hooks.ctx));
+    kw_str_clear(settings.messages);
+    kw_config_runtime_each_changed(restart->server->cfg, collect_setting, &settings);
     kw_channel_command(control, -1, "START");
 }
 

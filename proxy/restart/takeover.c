@@ -34,8 +34,8 @@ struct kw_takeover {
     uv_timer_t poll;     /* checks for readiness */
     const char *unready; /* the reason that was last reported */
     char stable_id[KW_PROXY_ID_LEN + 1];
-    uint64_t served_slots;     /* by the old process */
-    bool knows_protected_mode; /* the old process does */
+    uint64_t served_slots;  /* by the old process */
+    bool has_safe_defaults; /* the old process does, so it is newer than 0.2 */
     bool accepting;
     unsigned transfers;
 };
@@ -82,6 +82,15 @@ static void reserve_descriptors(struct kw_arg clients) {
     if (fd >= 0) close(fd);
 }
 
+/*
+ * Version 0.2 also passes a value that was set back to its default, as when a cluster-wide setting is deleted. For
+ * `durable`, that would turn the new default off although nothing asks for it.
+ */
+static bool is_former_default(const struct kw_takeover *takeover, const struct kw_channel_message *setting) {
+    return !takeover->has_safe_defaults && setting->argc == 3 && kw_arg_equals(setting->argv[1], "durable") &&
+           kw_arg_equals(setting->argv[2], "0");
+}
+
 int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg) {
     KW_ASSERT(!takeover->server);
     if (check_format(kw_channel_wait(takeover->control))) return KW_EPROTOCOL;
@@ -96,8 +105,8 @@ int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg) {
             snprintf(takeover->stable_id, sizeof(takeover->stable_id), "%.*s", (int)argv[1].len, argv[1].data);
             reserve_descriptors(argv[2]);
             (void)kw_arg_uint(argv[3], UINT_MAX, &takeover->served_slots); /* otherwise any shard will do */
-            takeover->knows_protected_mode = message->argc > 4;
-        } else if (kw_arg_equals(argv[0], "SETTING") && message->argc > 2 &&
+            takeover->has_safe_defaults = message->argc > 4;
+        } else if (kw_arg_equals(argv[0], "SETTING") && message->argc > 2 && !is_former_default(takeover, message) &&
                    kw_config_runtime_restore(cfg, &argv[1], &argv[2], message->argc > 3 ? &argv[3] : NULL, &err)) {
             fprintf(stderr, "keyway-proxy: Cannot keep a setting of the running proxy: %s\n", err.text);
             return KW_EINVALID;
@@ -112,7 +121,7 @@ const char *kw_takeover_stable_id(const struct kw_takeover *takeover) {
 }
 
 bool kw_takeover_introduces_protected_mode(const struct kw_takeover *takeover) {
-    return !takeover->knows_protected_mode;
+    return !takeover->has_safe_defaults;
 }
 
 /* ---- on the event loop */

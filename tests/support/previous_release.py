@@ -16,7 +16,7 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "bench"))
 
 import baseline  # noqa: E402
 
-VERSION, COMMIT = "0.2.0", "dd114b91"
+VERSION, COMMIT = baseline.PREVIOUS_VERSION, baseline.PREVIOUS_COMMIT
 # The steps with which that commit's `./dev release` builds the Debian packages.
 BUILD_SCRIPT = ". tools/packages.sh && . tools/build.sh && build_packages -DKEYWAY_TESTS=OFF -DKEYWAY_RELEASE=ON"
 

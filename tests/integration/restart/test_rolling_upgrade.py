@@ -160,7 +160,8 @@ class UpgradeTest(unittest.TestCase):
     # ---- the steps
 
     def install_metadata_nodes(self, programs):
-        for node in self.meta.nodes:
+        """The leader goes last, as in the guide, because a transfer of leadership between two nodes of 0.2 can time out."""
+        for node in (*self.meta.followers(), self.meta.leader()):
             node.terminate()
             node.program = os.path.join(programs, "keyway-meta")
             node.start()
@@ -244,8 +245,18 @@ class RollingUpgrade(UpgradeTest):
         self.assertNotEqual(node.wait_exit(60), 0)
         self.assertIn("requires Keyway 0.3.0 or later", node.log())
 
+    def set_and_delete_durable(self):
+        """Each proxy then restores its default, which it must not pass on to the other version."""
+        with self.proxies[0].client() as c, self.proxies[1].client() as other:
+            c.ok("KEYWAY", "CONFIG", "SET", "durable", "in-sync")
+            wait_until(lambda: all(b"in-sync" in each("CONFIG", "GET", "durable") for each in (c, other)), 60, "the setting")
+            c.ok("KEYWAY", "CONFIG", "DEL", "durable")
+            wait_until(lambda: all(b"in-sync" not in each("CONFIG", "GET", "durable") for each in (c, other)), 60, "the default")
+
     def test_upgrade_and_roll_back(self):
+        self.set_and_delete_durable()
         self.upgrade()
+        self.set_and_delete_durable()
         self.take_snapshots()
         backup = self.meta.leader().keyway("BACKUP")
         self.install_proxies(PREVIOUS)

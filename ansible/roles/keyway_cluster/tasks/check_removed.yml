@@ -8,8 +8,8 @@
         Slots no longer move automatically. To keep related keys on one shard, use a hash tag, a key family or a numbered
         database.
       mset-atomic: >-
-        MSET and MGET are now atomic by default. Set 'consistency strict' instead while proxies of 0.2 remain, or if the
-        cluster is not attached.
+        MSET and MGET are now atomic by default. If it was 'yes', set 'consistency strict' instead while proxies of 0.2
+        remain, or if the cluster is not attached.
       secret: Use 'meta-secret' instead.
       secret-also: Use 'meta-secret-also' instead.
     # The values can be passwords, so no message may depend on these settings.
