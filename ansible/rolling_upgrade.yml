@@ -27,8 +27,15 @@
         tasks_from: check_password
       when: "'keyway_proxies' in group_names"
 
+    - name: Choose the order of the metadata nodes
+      ansible.builtin.include_role:
+        name: keyway_meta
+        tasks_from: upgrade_order
+      when: "'keyway_meta' in group_names"
+
+# The leader goes last, so that leadership moves only once, and to an upgraded node.
 - name: Upgrade the metadata nodes
-  hosts: keyway_meta
+  hosts: keyway_meta_early:keyway_meta
   become: true
   gather_facts: false
   serial: 1
