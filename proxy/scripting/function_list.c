@@ -165,21 +165,30 @@ static void finish(struct listing *listing) {
 }
 
 static void on_stamp(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
-static void on_stamp_lost(struct kw_link *link, struct kw_request *req, bool sent);
+static void on_probed(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
+static void on_query_lost(struct kw_link *link, struct kw_request *req, bool sent);
 
 static bool ask_for_list(struct listing *listing, struct kw_link *link) {
     return kw_internal_request_call(link, &listing->call, "FUNCTION LIST WITHCODE") == 0;
 }
 
-/* Returns false if the node is NULL or unreachable. */
+/*
+ * Returns false if the node is NULL or unreachable.
+ *
+ * A node that pauses writes still lists a library whose deletion is waiting there. A repair therefore first deletes a
+ * name that no library can have, which waits behind that deletion.
+ */
 static bool ask_node(struct listing *listing, struct kw_node *node) {
-    static const struct kw_reply_handler handler = {.reply = on_stamp, .lost = on_stamp_lost};
+    static const struct kw_reply_handler stamp = {.reply = on_stamp, .lost = on_query_lost};
+    static const struct kw_reply_handler probe = {.reply = on_probed, .lost = on_query_lost};
     if (!node || node->failed || listing->worker->stopping || kw_node_is_avoided(node)) return false;
     struct kw_link *link = kw_link_pool_pick(node, KW_LINK_ADMIN, 0);
     if (!link) return false;
     listing->asked_stamp = 0;
-    if (!kw_key_locks_have_module(listing->worker)) return ask_for_list(listing, link);
-    if (kw_internal_request_send(link, &handler, "KW.LIBRARIES")) return false;
+    if (!listing->repairs && !kw_key_locks_have_module(listing->worker)) return ask_for_list(listing, link);
+    int error = listing->repairs ? kw_internal_request_send(link, &probe, "FUNCTION DELETE -")
+                                 : kw_internal_request_send(link, &stamp, "KW.LIBRARIES");
+    if (error) return false;
     link->tail->internal.context = listing;
     return true;
 }
@@ -195,9 +204,16 @@ static bool ask_next_shard(struct listing *listing) {
     return false;
 }
 
-static void on_stamp_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent KW_UNUSED) {
+static void on_query_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent KW_UNUSED) {
     struct listing *listing = req->internal.context;
     if (!ask_next_shard(listing)) finish(listing);
+}
+
+static void on_probed(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    static const char missing[] = "Library not found";
+    bool has_run = memmem(text, len, missing, strlen(missing)) != NULL;
+    if (!has_run || kw_link_is_closing(link) || !ask_for_list(req->internal.context, link))
+        on_query_lost(link, req, true);
 }
 
 static void on_stamp(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
@@ -205,13 +221,14 @@ static void on_stamp(struct kw_link *link, struct kw_request *req, const char *t
     struct kw_scripting_function_list *state = listing->worker->scripts.functions;
     struct kw_resp_reader reader = kw_resp_reader_over(text, len);
     listing->asked_stamp = kw_resp_take_integer(&reader);
-    listing->is_renewed = !listing->is_search && listing->asked_stamp && has_stamp(state, listing->asked_stamp);
+    bool needs_list = listing->is_search || listing->has_missed;
+    listing->is_renewed = !needs_list && listing->asked_stamp && has_stamp(state, listing->asked_stamp);
     bool is_stalled = kw_node_error_has(text, len, KW_NODE_ERROR_STALLED);
     if (is_stalled) kw_str_set(&state->failure.error, text, len);
     if (listing->is_renewed)
         finish(listing);
     else if (is_stalled || kw_link_is_closing(link) || !ask_for_list(listing, link))
-        on_stamp_lost(link, req, true);
+        on_query_lost(link, req, true);
 }
 
 static void on_listed(struct kw_internal_call *call, char *text, size_t len) {

@@ -3,6 +3,7 @@ shard. The tests use two proxies that share only the metadata service, and one p
 """
 
 import hashlib
+import re
 import select
 import time
 
@@ -271,6 +272,45 @@ class Registry(TwoProxies):
         self.cluster.primary_of(1)("FUNCTION", "FLUSH")
         with self.start_proxy({"workers": 1, **harness.unreachable_service()}).client() as c:
             self.assertEqual(c.pipeline([("MULTI",), ("FCALL", "first", 1, keys[1]), ("EXEC",)])[-1], [3])
+
+    def load_and_list(self, name):
+        """Loads a library, and has a proxy list it on each shard. Returns a client of that proxy, and a call on the last shard."""
+        client = self.connect()
+        client.ok("FUNCTION", "LOAD", LIBRARY % (name, name, "return 1"))
+        for shard in range(self.PRIMARIES):
+            call, node = ("FCALL", name, 1, self.cluster.key(shard, name)), self.cluster.primary_of(shard)
+            stamps = node.calls("kw.libraries")
+            wait_until(lambda: client(*call) == 1 and node.calls("kw.libraries") > stamps, what="a listing")
+        return client, call
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_shard_gets_back_a_library_that_the_proxy_knows(self):
+        client, call = self.load_and_list("known")
+        node = self.cluster.primary_of(1)
+        node("FUNCTION", "DELETE", "known")
+        wait_until(lambda: client(*call) == 1 and node("FUNCTION", "LIST", "LIBRARYNAME", "known"), what="the copy")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_copy_does_not_undo_a_deletion_that_one_shard_delays(self):
+        client, call = self.load_and_list("deleted")
+        deleter, paused, other = self.client(), self.cluster.primary_of(0), self.cluster.primary_of(1)
+        paused("CLIENT", "PAUSE", 60000, "WRITE")
+        self.addCleanup(paused, "CLIENT", "UNPAUSE")
+        deleter.cmd("FUNCTION", "DELETE", "deleted")
+        wait_until(lambda: not other("FUNCTION", "LIST", "LIBRARYNAME", "deleted"), what="the deletion on one shard")
+
+        def count_postponed():
+            client.cmd(*call)
+            return len(re.findall(rb"flags=b .* cmd=function", paused("CLIENT", "LIST")))
+
+        postponed = count_postponed()
+        wait_until(lambda: count_postponed() > postponed, what="the repair to reach the paused shard")
+        paused("CLIENT", "UNPAUSE")
+        self.assertEqual(deleter.read(), b"OK")
+        self.assertEqual([node("FUNCTION", "LIST", "LIBRARYNAME", "deleted") for node in (paused, other)], [[], []])
+        self.assertError(deleter(*call), "ERR Function not found")
 
 
 class ServiceOutage(TwoProxies):
