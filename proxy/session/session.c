@@ -369,7 +369,7 @@ static void flush_large(struct kw_worker *worker) {
  * expires. A lingering session is no longer listed as a client. Worker thread only.
  */
 
-enum { LINGER_S = 2, LINGER_MAX_S = 30, LINGERERS_MAX = 1000 };
+enum { LINGER_S = 2, LINGER_SENDING_S = 5, LINGER_MAX_S = 30, LINGERERS_MAX = 1000 };
 
 /* Returns the size of a socket queue: SIOCOUTQ for unacknowledged bytes, or SIOCINQ for unread ones. */
 static int queued(const struct kw_session *session, unsigned long which) {
@@ -429,7 +429,9 @@ void kw_session_linger_tick(struct kw_worker *worker) {
             close_lingerer(session);
             continue;
         }
-        bool arrived = session->quiet && queued(session, SIOCOUTQ) == 0;
+        /* A client that never reads notices only the reset. A drain must still let it finish its pipeline. */
+        bool awaits_input = !session->quiet && (session->pipeline.leaving || age_s < LINGER_SENDING_S);
+        bool arrived = !awaits_input && queued(session, SIOCOUTQ) == 0;
         if ((arrived && (age_s >= LINGER_S || worker->draining)) || age_s >= LINGER_MAX_S) close_lingerer(session);
         session->quiet = true;
     }

@@ -125,6 +125,20 @@ class Connections(harness.ProxyTest):
         self.assertEqual(bystander("GET", key), b"kept")
         self.wait_only_client(bystander)
 
+    def test_client_that_keeps_sending_after_a_protocol_error_is_reset(self):
+        def is_reset():
+            try:
+                c.sock.sendall(b"x" * 1000)
+            except (BrokenPipeError, ConnectionResetError):
+                return True
+            return False
+
+        with self.proxy.client() as c:
+            with self.proxy.frozen():  # so that the proxy has unread input when it closes the connection
+                c.sock.send(b"*x\r\n" + b"x" * (4 << 20))  # as much as the buffers take
+            self.assertIn("Protocol error", str(c.read()))
+            harness.wait_until(is_reset, 20, "the reset")
+
     def test_disconnect_with_replies_outstanding(self):
         bystander = self.client()
         keys = [self.cluster.key(i, "left") for i in range(3)]
