@@ -35,7 +35,8 @@ void kw_shard_messages_on_import(int slot, uint32_t source) {
 }
 
 void kw_shard_messages_on_atomic_import(int first_slot, int last_slot) {
-    for (int slot = first_slot; slot <= last_slot; slot++) kw_shard_messages_on_import(slot, 0);
+    for (int slot = first_slot < 0 ? 0 : first_slot; slot <= last_slot && slot < KW_SLOT_COUNT; slot++)
+        kw_shard_messages_on_import(slot, 0);
 }
 
 void kw_shard_messages_on_promotion(void) {

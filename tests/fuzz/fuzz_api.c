@@ -301,19 +301,35 @@ static void assert_valid_resp(const struct kw_str *replies) {
     KW_ASSERT(scan.state == 0 && scan.pending == 0);
 }
 
+static bool mentions(const uint8_t *bytes, size_t len, const char *keyword) {
+    size_t n = strlen(keyword);
+    for (size_t i = 0; i + n <= len; i++)
+        if (strncasecmp((const char *)bytes + i, keyword, n) == 0) return true;
+    return false;
+}
+
 /*
  * Returns true if the replies may depend on timing: sizes, times, pushes, or requests in progress. A lock wait ends
  * with its own record, which shifts the indexes of later requests.
  */
 static bool is_timing_dependent(const uint8_t *bytes, size_t len) {
     static const char *const keywords[] = {"info", "client", "prox", "watch", "tach", "restore", "id", "wait"};
-    for (size_t i = 0; i < len; i++) {
-        for (size_t w = 0; w < KW_ARRAY_LEN(keywords); w++) {
-            size_t n = strlen(keywords[w]);
-            if (len - i >= n && strncasecmp((const char *)bytes + i, keywords[w], n) == 0) return true;
-        }
-    }
+    for (size_t w = 0; w < KW_ARRAY_LEN(keywords); w++)
+        if (mentions(bytes, len, keywords[w])) return true;
     return false;
+}
+
+/* Keeps the replies :0 and :1, which are outcomes and cannot be the index of a request. */
+static void remove_digits(struct kw_str *text) {
+    size_t kept = 0;
+    char previous = 0;
+    for (size_t i = 0; i < text->len; i++) {
+        char c = text->data[i];
+        bool is_outcome = previous == ':' && (c == '0' || c == '1') && i + 1 < text->len && text->data[i + 1] == '\r';
+        if (is_outcome || c < '0' || c > '9') text->data[kept++] = c;
+        previous = c;
+    }
+    text->len = kept;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
@@ -326,6 +342,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     assert_valid_resp(&unsplit);
     run_session(data + 2, size - 2, flags, 1 + data[1] % 64, data[1], &fragmented);
     assert_valid_resp(&fragmented);
+    /* A lock request that changes nothing takes a log index only if it is pipelined. Tokens and IDs are indexes. */
+    if (mentions(data + 2, size - 2, "lock") || mentions(data + 2, size - 2, "session")) {
+        remove_digits(&unsplit);
+        remove_digits(&fragmented);
+    }
     if (!is_timing_dependent(data + 2, size - 2)) {
         KW_ASSERT(unsplit.len == fragmented.len &&
                   (unsplit.len == 0 || memcmp(unsplit.data, fragmented.data, unsplit.len) == 0));

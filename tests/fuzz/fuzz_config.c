@@ -82,7 +82,7 @@ static void check_rewrite(struct kw_config *cfg, const struct settings *expected
     KW_ASSERT(kw_config_file_load_text(other, "rewritten", text.data, text.len, &err) == 0);
     check_same(expected, &copy);
     KW_ASSERT(kw_config_rewrite_text(other, NULL, (struct kw_arg){text.data, text.len}, &again, &err) == 0);
-    KW_ASSERT(again.len == text.len && memcmp(again.data, text.data, text.len) == 0);
+    KW_ASSERT(again.len == text.len && (text.len == 0 || memcmp(again.data, text.data, text.len) == 0));
     kw_config_free(other);
     kw_str_deinit(&again);
     kw_str_deinit(&text);
