@@ -242,9 +242,12 @@ const char *kw_archive_describe(const struct kw_archive *archive) {
     char size[KW_CLI_AMOUNT_SIZE];
     unsigned long long keys = archive->contents.keys;
     size_t shards = shard_count(archive);
-    (void)snprintf(text, sizeof(text), "%llu key%s from %zu shard%s, %s, taken at %s", keys, KW_CLI_PLURAL(keys),
-                   shards, KW_CLI_PLURAL(shards), kw_cli_format_bytes(size, archive->contents.bytes),
-                   kw_archive_text(archive->manifest, "created"));
+    /* The files of a replayed log come from no node, and one of them holds the transactions that were in flight. */
+    const char *address = json_string_value(json_object_get(shard_at(archive, 0), "address"));
+    const char *origin =
+        address != NULL && address[0] == '\0' ? "" : KW_CLI_TEXT(" from %zu shard%s", shards, KW_CLI_PLURAL(shards));
+    (void)snprintf(text, sizeof(text), "%llu key%s%s, %s, taken at %s", keys, KW_CLI_PLURAL(keys), origin,
+                   kw_cli_format_bytes(size, archive->contents.bytes), kw_archive_text(archive->manifest, "created"));
     return text;
 }
 

@@ -71,7 +71,6 @@ void kw_cli_naming_deinit(struct kw_cli_naming *naming) {
 }
 
 int kw_cli_naming_database(const struct kw_cli_naming *naming, struct kw_arg stored) {
-    KW_ASSERT(naming->families != NULL); /* kw_cli_naming_read has succeeded */
     if (kw_namespace_is_internal(stored.data, stored.len)) return -1;
     return naming->databases > 1 ? (int)kw_namespace_database_of(stored.data, stored.len) : 0;
 }
