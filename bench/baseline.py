@@ -8,6 +8,7 @@ import harness
 import meta_harness
 
 ROOT = os.path.join(harness.REPO, "build-baseline")
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.2.0", "dd114b91"
 WITHOUT_IN_SYNC_SETS = ("997cb7a", "215912fe")
 WITH_META_SECRET = ("e99e8600", "2a195489")
 

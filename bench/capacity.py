@@ -38,7 +38,6 @@ import processes
 from capacity_systems import SATURATED, SETUP_SLOWDOWN, Keyway, Plain, Remote
 from capacity_workloads import MAIN, VARIANTS, WORKLOADS, Load
 
-BASELINE_COMMIT = "dd114b91"
 GROUPS = {"main": MAIN, "variants": VARIANTS, "all": WORKLOADS}
 EXTRA_SLOWDOWNS = (1, 2, 3)
 WARM_UP_SHARE = 1 / 3  # of the measured time
@@ -157,7 +156,7 @@ def is_optimized():
 def run_emulated(options):
     builds = {report.CURRENT: harness.bin_path("")}
     if options.baseline:
-        builds[report.BASELINE] = baseline.build(BASELINE_COMMIT, ("keyway-proxy", "keyway-meta", "keyway-module"))
+        builds[report.BASELINE] = baseline.build(baseline.PREVIOUS_COMMIT, ("keyway-proxy", "keyway-meta", "keyway-module"))
     facts = {**measure.host_info(ignored=["docs", "README.md", report.RESULTS]), "version": measure.keyway_version(), "optimized": is_optimized()}
     cells = []
     for shards in options.shards:

@@ -21,7 +21,6 @@ import preflight
 from delay_relay import DelayRelay
 from transaction_costs import Keyway
 
-PREVIOUS_COMMIT = "dd114b91"
 DEFAULT, OFF, PREVIOUS, PREVIOUS_IN_SYNC = "Default", "`durable off`", "0.2.0", "0.2.0 `in-sync`"
 PLAIN, PLAIN_WAIT = "Plain server", "Plain server, `WAIT 1 0`"
 COLUMNS = (DEFAULT, OFF, PREVIOUS, PREVIOUS_IN_SYNC, PLAIN, PLAIN_WAIT)
@@ -174,7 +173,7 @@ def main(args: list[str]) -> None:
     preflight.end()
     previous_dir = None
     if options.baseline:
-        previous_dir = harness.PREVIOUS_BIN_DIR or baseline.build(PREVIOUS_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-cli", "keyway-module"])
+        previous_dir = harness.PREVIOUS_BIN_DIR or baseline.build(baseline.PREVIOUS_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-cli", "keyway-module"])
 
     if names := [name for name in LOADS if name in options.only]:
         with contextlib.ExitStack() as stack:

@@ -56,7 +56,7 @@ def sample(pids_before, pids_now, seconds):
 
 def main(args):
     parser = argparse.ArgumentParser(prog="./dev bench idle", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--baseline", default="2a195489", metavar="COMMIT", help="Compare with this commit (default: that of 0.1.0)")
+    parser.add_argument("--baseline", default=baseline.PREVIOUS_COMMIT, metavar="COMMIT", help="Compare with this commit (default: the previous release)")
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="Take the median of N samples (default: 5)")
     parser.add_argument("--seconds", type=int, default=10, metavar="N", help="Sample for N seconds each time (default: 10)")
     options = parser.parse_args(args)

@@ -4,6 +4,7 @@ Each workload has a function that takes one sample. A `dedicated` workload recei
 instance. The others receive the shared instance, which has a leader and is fully replicated.
 """
 
+import contextlib
 import os
 import subprocess
 import threading
@@ -82,15 +83,15 @@ def locks_by_proxy(clients, seconds):
         return meta_load.run(argv + (["--secret", secret] if secret else []), seconds)
 
     def sample(service):
-        proxy = harness.Proxy(None, {"meta-nodes": service.cluster.addresses(), "meta-secret": service.secret, "workers": 1}, wait=False)
-        try:
-            harness.wait_until(proxy.client, 20, "the proxy").close()
+        with contextlib.ExitStack() as stack:
+            shard = harness.Cluster(1)  # Without one, the proxy cannot confirm its users.
+            stack.callback(shard.stop)
+            proxy = harness.Proxy(shard, {"meta-nodes": service.cluster.addresses(), "meta-secret": service.secret, "workers": 1})
+            stack.callback(proxy.stop)
             leader = service.leader().addr
             direct = pairs_at(service, leader, service.secret, 0.5)["requests"]
             through = pairs_at(service, "%s:%d" % (harness.HOST, proxy.port), "", 1)
             direct += pairs_at(service, leader, service.secret, 0.5)["requests"]
-        finally:
-            proxy.stop()
         return {**through, "share": through["requests"] / direct}
 
     return sample

@@ -15,7 +15,6 @@ import table
 import targets
 import workloads
 
-PREVIOUS_COMMIT = "dd114b91"
 DESCRIPTION = """Compare Keyway with direct Redis Cluster access, nutcracker, HAProxy and other proxies on this host.
 Prints Markdown tables and saves every sample as JSON."""
 
@@ -108,7 +107,7 @@ def main(args):
     kinds = session.selected_kinds(options, targets.BUILTIN + [previous] * options.baseline)
     preflight.end()
     if options.baseline:
-        previous.command = previous.command.replace("{previous}", baseline.build(PREVIOUS_COMMIT, ["keyway-proxy"]))
+        previous.command = previous.command.replace("{previous}", baseline.build(baseline.PREVIOUS_COMMIT, ["keyway-proxy"]))
     with session.Session("proxies", options, kinds) as run:
         for kind in run.kinds:
             if kind is not targets.FLOOR:  # FLOOR starts later, because its reply size depends on the workload

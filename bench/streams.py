@@ -1,5 +1,5 @@
 """
-Measure reads of many streams, next to Keyway 0.1.0 and a plain server.
+Measure reads of many streams, next to the previous release and a plain server.
 
 Keyway gets three shards with one replica each, a metadata node and one proxy. Commands and CPU time are those of the
 primaries, and include their background work. The systems take turns in every round, and results are medians. With unequal
@@ -25,7 +25,6 @@ import transaction_costs
 from delay_relay import DelayRelay
 from transactions import print_table
 
-PREVIOUS_COMMIT = "2a195489"
 ROUND_TRIP_S = 0.006
 ENTRIES, IDLE_SECONDS = 40, 3
 STREAM_SETS, WRITERS, TRANSACTIONS = 8, 3, 50
@@ -157,12 +156,12 @@ def main(args):
     parser = argparse.ArgumentParser(prog="./dev bench streams", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", choices=TABLES, action="append", help="Measure only this table; can be repeated (default: all)")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="Measure each row N times (default: 3)")
-    parser.add_argument("--no-baseline", action="store_true", help="Leave out Keyway 0.1.0")
+    parser.add_argument("--no-baseline", action="store_true", help="Leave out the previous release")
     options = parser.parse_args(args)
     preflight.end()
     builds = {"Keyway": harness.bin_path("")}
     if not options.no_baseline:
-        builds["0.1.0"] = baseline.build(PREVIOUS_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-module"])
+        builds[baseline.PREVIOUS_VERSION] = baseline.build(baseline.PREVIOUS_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-module"])
     builds["Plain server"] = None
     for name in options.only or TABLES:
         title, round_trip, rows = TABLES[name]

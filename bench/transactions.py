@@ -28,7 +28,7 @@ import meta_harness
 import preflight
 import transaction_costs
 
-BASELINE = "dd114b91"
+BASELINE = baseline.PREVIOUS_COMMIT
 KEYWAY, REDIS = "Keyway", "Redis"
 HERE = os.path.dirname(os.path.abspath(__file__))
 

@@ -6,6 +6,7 @@ then, or the baseline would hide the next regression. The margin is wider if the
 that the baseline was measured with.
 """
 
+import re
 import time
 
 import pytest
@@ -97,13 +98,18 @@ class SystemCalls(Cost):
     def block(self, command, total):
         for _ in range(10):
             self.client().send(harness.encode(*command))
+
+        def query_buffers():
+            return [size for node in self.cluster.nodes for size in re.findall(rb" flags=b .* qbuf=(\d+) ", node("CLIENT", "LIST"))]
+
+        def is_settled():
+            before = query_buffers()
+            time.sleep(3 / TIMER_WAKEUPS_PER_SECOND)
+            return len(before) == total and query_buffers() == before
+
         # The proxy counts a client as blocked before its backend connection has logged in, so query the nodes.
-        # The setup of such a connection ends with one empty command (base/resp/wake.h), which stays in the query buffer.
-        harness.wait_until(
-            lambda: sum(b" flags=b " in row and b" qbuf=4 " in row for node in self.cluster.nodes for row in node("CLIENT", "LIST").splitlines()) == total,
-            20,
-            "the clients to block on the nodes",
-        )
+        # A later tick sends one empty command on such a connection (base/resp/wake.h), which stays in the query buffer.
+        harness.wait_until(is_settled, 20, "the clients to block on the nodes")
         self.client().ok("GET", "key:1")  # the proxy has read all earlier replies by now
 
     def test_idle_clients_cost_nothing(self):
