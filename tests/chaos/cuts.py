@@ -4,6 +4,7 @@ Each function in SIDES returns the two sides of a partition. A partition is rand
 from 50 ms to several times `down-after`.
 """
 
+import re
 import time
 
 import data
@@ -115,14 +116,14 @@ def cut_replica_and_kill(run):
 
 
 def has_recovered(run, primary, replicas):
-    """Acts as the operator if the only in-sync copy has lost the end of its file, and a replica outside the set has it.
+    """Acts as the operator if the primary was killed during an fsync and has lost the end of its file, while its replicas were behind.
 
-    The kernel can deliver a dead primary's last writes when the partition ends.
+    Each copy may then lack writes that another has. The kernel can deliver a dead primary's last writes when a partition ends.
     """
     info = primary.info("keyway")
     if info["keyway_lease"] != "waiting":
         return True
-    if int(info["keyway_aof_offset"]) < 0 and "may be newer or older" in repr(run.meta.leader().keyway("STATUS")):
+    if int(info["keyway_aof_offset"]) < 0 and re.search("may be newer or older|has fallen behind", repr(run.meta.leader().keyway("STATUS"))):
         offsets = {node.id: int(node.info("replication")["slave_repl_offset"]) for node in replicas}
         offsets[primary.id] = -int(info["keyway_aof_offset"])
         print("         choosing the copy with the highest offset", flush=True)

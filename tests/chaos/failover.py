@@ -360,6 +360,7 @@ class Run:
             node.thaw()
         time.sleep(self.rng.choice((0.3, 3)))
         primary.start()
+        wait_until(lambda: cuts.has_recovered(self, primary, replicas), 60, "the restarted primary to serve or be replaced")
 
     def reuse_addresses(self):
         """Restarts two shards as Kubernetes might: a primary swaps its address with a node of the other shard."""

@@ -1276,7 +1276,8 @@ def ensure_node_packages():
     with open(lock) as lock_file:
         fcntl.flock(lock_file, fcntl.LOCK_EX)  # test files run in parallel
         if not os.path.exists(installed) or os.path.getmtime(installed) < os.path.getmtime(lock):
-            subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=directory, check=True)
+            env = {**os.environ, "NODE_DISABLE_COMPILE_CACHE": "1"}  # npm would leave that cache in TMPDIR
+            subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=directory, env=env, check=True)
 
 
 class Worker(threading.Thread):

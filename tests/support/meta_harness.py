@@ -340,8 +340,11 @@ class MetaCluster:
         nodes = [pairs(node) for node in self.leader().keyway("NODES")]
         return {node["id"]: node["sync"] == "in-sync" for node in nodes if node["role"] == "replica"}
 
-    def wait_in_sync(self, *replicas, timeout=30):
-        """Waits until the given Redis nodes, by default all replicas, can be promoted automatically."""
+    def wait_in_sync(self, *replicas, timeout=90):
+        """Waits until the given Redis nodes, by default all replicas, can be promoted automatically.
+
+        A primary that was replaced during a migration can be banned for a minute first (cluster/failover/ban.h).
+        """
 
         def joined():
             members = self.in_sync()

@@ -292,7 +292,7 @@ def check():
         raise AssertionError("\n\n".join(failures))
 
 
-def server_logs(lines=15):
+def server_logs(lines=40):
     """The last log lines of each supervised server, as (title, text) pairs."""
     servers = [process for process in _supervised if process.program in SERVERS and process.log_paths]
     return [("%s (pid %d)" % (p.program, p.pid), _tail(p.log(), lines)) for p in servers]

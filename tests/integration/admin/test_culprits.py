@@ -252,7 +252,7 @@ class Tools(Deployment):
             return subprocess.run(argv, capture_output=True, text=True, timeout=60).stderr
 
         self.assertIn("Database 5 does not exist", errors(self.start_proxy({"databases": 2}, cluster), "locate", "key", "--db", "5"))
-        self.assertIn("NOAUTH", errors(self.proxy, "hotkeys", self.cluster.primary_of(0).addr))
+        self.assertIn("it requires a login. Set KEYWAY_REQUIREPASS", errors(self.proxy, "hotkeys", self.cluster.primary_of(0).addr))
 
     def test_status_shows_raft_details_only_on_request(self):
         brief, verbose = self.cli("status"), self.cli("status", "--verbose")

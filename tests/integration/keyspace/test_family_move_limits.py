@@ -330,6 +330,7 @@ class Notifications(LimitsTest):
             self.assertFalse(list(wanted - seen)[:5] + list(seen - wanted)[:5], (number, len(wanted - seen), len(seen - wanted)))
             listener.close()
 
+    @pytest.mark.timing  # A change waits one second for the proxies to resubscribe, and then closes the subscribers.
     def test_keys_expire_throughout_a_move(self):
         keys = ["app:%d:ttl" % i for i in range(4000)]
         self.fill(10000)
@@ -341,6 +342,7 @@ class Notifications(LimitsTest):
                 wait_until(lambda: not self.c("EXISTS", keys[0]), 30, "the first key to expire")
                 self.c.ok(*change, "FORCE")
 
+    @pytest.mark.timing  # A change waits one second for the proxies to resubscribe, and then closes the subscribers.
     def test_jobs_expire_while_their_queue_is_learned_and_forgotten(self):
         keys = ["bull:mail:%d" % i for i in range(2000)]
         for change in ((*LEARN, 60000), (*DEL[:3], "bull:mail")):

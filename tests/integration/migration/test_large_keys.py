@@ -224,6 +224,7 @@ class Interruptions(MirroredSlot):
         super().setUp()
         self.create(*large_keys.TYPES, size=5000)
         self.assertEqual(self.c("WAIT", 1, 30000), 1)
+        self.full_syncs = {node: node.info("stats")["sync_full"] for node in (self.source, self.target)}
 
     def test_cancel(self):
         self.start_slowly()
@@ -291,8 +292,11 @@ class Interruptions(MirroredSlot):
         self.meta.leader()
         self.finish()
 
-    def crash(self, node):
+    def crash(self, node, prepare=lambda: None):
         (replica,) = self.cluster.replicas_of(node)
+        self.meta.wait_in_sync(replica)  # Only a replica that is in sync can be promoted.
+        self.assertEqual(node.info("stats")["sync_full"], self.full_syncs[node], "the replica has rejected a write")
+        prepare()
         node.kill()
         wait_until(lambda: replica("ROLE")[0] == b"master", 30, "the failover")
         node.start()
@@ -362,7 +366,9 @@ class Interruptions(MirroredSlot):
         self.compare()
 
     def test_the_source_crashes_after_deleting_the_keys(self):
+        def resume_without_the_source():
+            self.source.freeze()
+            self.target("ACL", "SETUSER", self.target.user, "+rename")
+
         self.stop_before_rename()
-        self.source.freeze()
-        self.target("ACL", "SETUSER", self.target.user, "+rename")
-        self.crash(self.source)
+        self.crash(self.source, resume_without_the_source)

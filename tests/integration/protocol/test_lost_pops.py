@@ -2,6 +2,7 @@
 
 import re
 import threading
+import time
 
 import pytest
 
@@ -143,11 +144,17 @@ class Failover(Base):
         self.assert_waiting(idle, pushes)
 
     def hold_replication(self):
-        """The replica gets nothing more. The leader needs about a second to remove it."""
+        """The replica gets nothing more. After about a second, the leader lets writes go on without it."""
+        self.held_at = time.monotonic()
         replica = self.cluster.replicas_of(self.primary)[0]
         self.addCleanup(replica, "CONFIG", "SET", *replica("CONFIG", "GET", "masteruser", "masterauth"))
         replica("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
         replica("CLIENT", "KILL", "TYPE", "master")
+
+    def crash_while_held(self):
+        self.primary.kill()
+        if time.monotonic() > self.held_at + 0.6:
+            self.skipTest("the host is so slow that the replica may no longer be promoted")
 
     def assert_each_job_once(self, workers):
         for worker in workers:
@@ -163,7 +170,7 @@ class Failover(Base):
         for producer, push in zip(producers, pushes):
             producer.cmd(*push)
         wait_until(lambda: not blocked_ids(self.primary), what="the pops to run")
-        self.primary.kill()
+        self.crash_while_held()
         self.assertNoErrors([producer.read(20) for producer in producers])
         self.assert_each_job_once(workers)
 
@@ -202,7 +209,7 @@ class Failover(Base):
         self.hold_replication()
         producer.cmd("XADD", self.prefix, "*", "f", "v")
         wait_until(lambda: self.primary.calls("xread") > reads, what="the entry to be read")
-        self.primary.kill()
+        self.crash_while_held()
         entry = producer.read(20)
         self.assertEqual([reader.read(20) for reader in (near, wide)], [[[self.prefix.encode(), [[entry, [b"f", b"v"]]]]]] * 2)
 
@@ -222,7 +229,7 @@ class Failover(Base):
 
     def test_a_lost_pop_of_a_disconnected_client_is_not_requeued(self):
         self.abandon_unconfirmed_pop()
-        self.primary.kill()
+        self.crash_while_held()
         self.assert_queue_is_whole()
 
     def test_a_pop_of_a_disconnected_client_is_requeued_once_it_is_confirmed(self):

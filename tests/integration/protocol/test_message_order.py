@@ -178,10 +178,15 @@ class BroadcastMessageOrder(MessageOrder):
 
     def test_a_node_gets_the_counts_again_after_a_lost_connection(self):
         """Broadcasts from that node may have been lost, so the subscriber must subscribe again."""
-        subscriber = self.subscribe()
-        self.c.ok("EVAL", PUBLISH, 1, THIRD, 1)
-        self.assertInOrder(subscriber, 1)
-        self.node_of(THIRD.encode())("CLIENT", "KILL", "TYPE", "pubsub")
+        subscriber, origin = self.subscribe(), self.node_of(THIRD.encode())
+        with origin.client() as markers:
+            markers.ok("SUBSCRIBE", "__keyway__:events:bus")
+            self.c.ok("EVAL", PUBLISH, 1, THIRD, 1)
+            wait_until(lambda: markers.read()[-1].endswith(b" broadcasts"), 30, "the node to announce that its clients publish")
+            markers.ok("UNSUBSCRIBE")
+        self.c.ok("EVAL", PUBLISH, 1, THIRD, 2)  # It follows the announcement.
+        self.assertInOrder(subscriber, 2)
+        wait_until(lambda: origin("CLIENT", "KILL", "TYPE", "pubsub"), 30, "the proxy to connect to the node that has published")
         self.assertRaises(harness.ConnectionClosed, subscriber.read)
         self.subscribe()
         wait_until(lambda: self.counts() == [1] * WAYS, 10, "the report")

@@ -289,7 +289,7 @@ class Fanout(Base):
 
     def test_pushes_between_replies(self):
         """RESP3 messages arrive between replies, never inside one, even while a large reply is being sent."""
-        c = self.subscribe("mix", resp=3)
+        c = self.subscribe("mix", resp=3, proxy=self.start_proxy({"client-output-buffer-limit": ["pubsub", "32mb", "8mb", "60"]}))
         p = self.client()
         big = b"v" * 3000000
         p.ok("SET", "bigmix", big)

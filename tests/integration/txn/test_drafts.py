@@ -230,6 +230,7 @@ class Drafts(AttachedTest):
             wait_until(lambda: replica("ROLE")[0] == b"master", 30, "the failover")
         self.assertEqual(rename.finish(), b"OK")
         node.start()
+        self.meta.wait_in_sync(node)  # Until it is a replica, it has no lease, and rejects KEYS.
         self.assert_renamed(MEMBERS | {b"before"})
 
     @pytest.mark.core
