@@ -30,7 +30,7 @@ def extract(version):
     return directory
 
 
-@pytest.fixture(scope="module", params=sorted(path.name for path in RECORDED.iterdir()))
+@pytest.fixture(scope="module", params=COMMITS)
 def release(request):
     return extract(request.param)
 
