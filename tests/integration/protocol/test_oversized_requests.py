@@ -42,9 +42,12 @@ class SmallLimitsTest(harness.ProxyTest):
         self.assertEqual(self.before - self.connections(), set(), "connections were closed")
 
     def connections(self):
-        """Returns the connections to the nodes and to the metadata service."""
+        """
+        Returns the connections to the nodes and to the metadata service. It leaves out those without a command, which the
+        failure detector holds only while a node is slow to reply.
+        """
         lists = [c.ok("CLIENT", "LIST").splitlines() for c in self.servers]
-        return {(i, line.split()[0]) for i, lines in enumerate(lists) for line in lines}
+        return {(i, line.split()[0]) for i, lines in enumerate(lists) for line in lines if b" cmd=NULL " not in line}
 
 
 @pytest.mark.core
