@@ -2,7 +2,6 @@
 
 import re
 import threading
-import time
 
 import pytest
 
@@ -145,16 +144,22 @@ class Failover(Base):
 
     def hold_replication(self):
         """The replica gets nothing more. After about a second, the leader lets writes go on without it."""
-        self.held_at = time.monotonic()
         replica = self.cluster.replicas_of(self.primary)[0]
         self.addCleanup(replica, "CONFIG", "SET", *replica("CONFIG", "GET", "masteruser", "masterauth"))
         replica("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
         replica("CLIENT", "KILL", "TYPE", "master")
 
     def crash_while_held(self):
+        """On a slow host, the replica is no longer in sync. The shard then waits for its primary, with the same results."""
+        replica, leader = self.cluster.replicas_of(self.primary)[0], self.meta.leader()
         self.primary.kill()
-        if time.monotonic() > self.held_at + 0.6:
-            self.skipTest("the host is so slow that the replica may no longer be promoted")
+
+        def is_promoted():
+            return replica.info("replication")["role"] == "master"
+
+        wait_until(lambda: is_promoted() or "Failover is blocked" in str(leader.keyway("STATUS")), 20, "the leader to decide")
+        if not is_promoted():
+            self.primary.spawn()
 
     def assert_each_job_once(self, workers):
         for worker in workers:
