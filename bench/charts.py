@@ -114,7 +114,7 @@ TIMELINE_SERIES = {"Keyway": "Keyway", "Without learning": "Without learning", "
 # The curves of `./dev bench scale`, by file name. Each is a measurement in the table under CURVES_SECTION.
 CURVES_SECTION = "Real shards"
 CURVES = {
-    "scale-idle": "Idle: node tables sent, kB/s",
+    "scale-idle": "Idle: sent by all nodes, kB/s",
     "scale-get": "GET: proxy CPU, µs",
     "scale-publish": "PUBLISH: CPU of the busiest node, µs",
     "scale-failover": "Failover after a crash, ms",

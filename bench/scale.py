@@ -133,23 +133,18 @@ def cell(value):
 
 
 def traffic(system, seconds):
-    """Returns the kB per second that the nodes send as node tables, and in all."""
+    """Returns the kB per second that the nodes send."""
     nodes = [node for node in system.nodes if node.alive()]
-    table = len(nodes[0]("CLUSTER", "NODES"))
 
     def counters():
-        replies = [(node("INFO", "stats", "commandstats"), time.monotonic()) for node in nodes]
+        replies = [(node("INFO", "stats"), time.monotonic()) for node in nodes]
         return [(harness.parse_info(reply), len(reply), at) for reply, at in replies]
-
-    def tables(info):
-        return table * int(info.get("cmdstat_cluster|nodes", "calls=0").split(",")[0][6:])
 
     before = counters()
     time.sleep(seconds)
-    rates = [((tables(last) - tables(first)) / (ended - began),
-              (int(last["total_net_output_bytes"]) - int(first["total_net_output_bytes"]) - ours) / (ended - began))
+    rates = [(int(last["total_net_output_bytes"]) - int(first["total_net_output_bytes"]) - ours) / (ended - began)
              for (first, ours, began), (last, _, ended) in zip(before, counters())]
-    return [sum(column) / 1000 for column in zip(*rates)]
+    return sum(rates) / 1000
 
 
 def load_generator(proxy, *args):
@@ -189,7 +184,7 @@ def run_shards(options):
     def sample(stack, shards):
         system = System(stack, shards, 1, options.proxies)
         time.sleep(2)  # for the work that follows a start
-        yield from zip(("Idle: node tables sent, kB/s", "Idle: all bytes sent, kB/s"), traffic(system, options.seconds))
+        yield "Idle: sent by all nodes, kB/s", traffic(system, options.seconds)
         groups = {"each proxy": [proxy.pid for proxy in system.proxies], "metadata leader": [system.leader.pid],
                   "each node": [node.proc.pid for node in system.nodes]}
         yield from zip(("Idle: CPU of %s, %%" % name for name in groups), cpu_percent(groups, options.seconds))
@@ -203,7 +198,7 @@ def run_shards(options):
         for title, process in (("One shard down", system.nodes[-1]), ("Metadata service down too", system.leader)):
             process.kill()
             time.sleep(1)
-            yield "%s: node tables sent, kB/s" % title, traffic(system, options.seconds)[0]
+            yield "%s: sent by all nodes, kB/s" % title, traffic(system, options.seconds)
 
     compare(options, "Real shards", "%d shards", options.shards, sample)
 
