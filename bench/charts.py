@@ -77,7 +77,7 @@ CHARTS = [
             "rate-5000": "5,000 requests/s",
             "rate-20000": "20,000 requests/s",
         }),
-        {"Keyway": "keyway", "predixy": "predixy", "No proxy": "direct"},
+        {"Keyway": "defaults", "Opted out": "keyway", "predixy": "predixy", "No proxy": "direct"},
     ),
     Chart(
         "failover",
