@@ -44,10 +44,10 @@ def directly(client, *command):
 
 
 def describe(client, pattern="*"):
-    """Returns what each command and interface reports about the selected database."""
+    """Returns what each command and interface reports about the selected database. A scan repeats names if the table shrinks."""
     everything = set(client.ok("KEYS", "*"))
-    seen = {"scan": scan(client, "MATCH", pattern, "COUNT", 100)[0], "lists": scan(client, "TYPE", "list", "COUNT", 100)[0]}
-    seen["scan in a script"] = sorted(client.ok("EVAL", SCAN_SCRIPT, 0, pattern))
+    seen = {"scan": set(scan(client, "MATCH", pattern, "COUNT", 100)[0]), "lists": set(scan(client, "TYPE", "list", "COUNT", 100)[0])}
+    seen["scan in a script"] = set(client.ok("EVAL", SCAN_SCRIPT, 0, pattern))
     for run in (directly, in_multi, in_script):
         seen[run.__name__] = (sorted(run(client, "KEYS", pattern)), run(client, "DBSIZE"), run(client, "RANDOMKEY") in (everything or {None}))
     seen["info"] = re.findall(rb"db\d+:keys=\d+", client.ok("INFO"))
@@ -134,6 +134,7 @@ class DatabaseCosts(harness.ProxyTest):
         self.c.ok("KEYS", "*")  # it may have to collect them
         before = self.node_work()
         self.assertEqual(describe(self.c), describe(self.plain))
+        self.assertEqual(scan(self.c, "COUNT", 100)[0], sorted(self.plain.ok("KEYS", "*")))  # the index repeats no name
         self.assertEqual(self.node_work(), before)
 
     def test_a_scan_outlasts_the_names_of_its_database(self):
