@@ -315,13 +315,19 @@ def instructions(system, nodes, work, is_saturated=False):
 # ---- Rows. Each function takes one sample on a system.
 
 
-def rate(new_workload):
-    """Skips the first quarter of the time, in which the proxies find the hot key."""
+def rate(new_workload, stall_s=0):
+    """Skips the first quarter of the time, in which the proxies find the hot key. A stall of a primary precedes that."""
 
     def sample(system):
         round_trip_s, seconds = system.round_trip_s(), system.options.seconds
         with Load(system, new_workload()) as load:
-            load.start(seconds * 4 / 3).wait()
+            load.start(seconds * 4 / 3 + 2 * stall_s)
+            if stall_s:
+                time.sleep(stall_s)
+                system.primaries[0].freeze()
+                time.sleep(stall_s)
+                system.primaries[0].thaw()
+            load.wait()
             return sum(load.deadline - seconds < at <= load.deadline for at in load.finished) / seconds * round_trip_s
 
     return sample
@@ -597,6 +603,7 @@ ROWS = {
     "board-cost": Row("Leaderboard `MULTI`, node instructions", COUNTED, load_instructions(Board, CLIENTS), PLAIN, at_most=3.5),
     "board-read": Row("Concurrent `ZSCORE` on that leaderboard, mean RT", DISTANT, read_latency, at_most=2),
     "several": Row("`MULTI` with hot keys on three shards, 50 clients, per RT", DISTANT, rate(SeveralBoards), BASELINE),
+    "several-stall": Row("The same after a stall of 0.4 s", DISTANT, rate(SeveralBoards, 0.4), at_least=5),
     "limiter": Row("Limiter script with a global key, 50 clients, per RT", DISTANT, rate(Limiter), BASELINE, at_least=0.9),
     "limiter-cpu": Row("That limiter, CPU time of all processes, µs", NEAR, limiter_cpu, PLAIN, at_most=18),
     "limiter-pipelined": Row("50 pipelined calls of it, waits for the replica", NEAR, limiter_waits, at_most=6),

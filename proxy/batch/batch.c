@@ -50,7 +50,7 @@ void kw_batch_clear_reply(struct kw_batch_reply *reply) {
 }
 
 void kw_batch_free(struct kw_batch *batch) {
-    KW_ASSERT(batch->remaining == 0 && batch->steps == 0 && batch != batch->scheduler->preparing);
+    KW_ASSERT(batch->remaining == 0 && batch->steps == 0 && !batch->delays_next);
     TAILQ_REMOVE(list_of(batch), batch, entry);
     for (size_t i = 0; i < batch->coordinator.part_count; i++) {
         kw_batch_clear_reply(&batch->parts[i].applied);

@@ -77,6 +77,7 @@ struct kw_batch_part {
     struct kw_batch_reply applied;  /* the latest reply that has those of the entries */
     struct kw_batch_reply obstacle; /* why the part has not got its turn */
     bool is_applied;                /* `applied` is final */
+    bool was_queued;                /* it has had to wait for its turn */
     bool was_lost;                  /* the link of its prepare was */
     bool has_lost_node;             /* and that node too */
 };
@@ -89,9 +90,12 @@ struct kw_batch {
     uint32_t remaining;             /* members that have not left */
     uint8_t replicas;               /* that its members require */
     bool has_writes, has_scripts, has_guests;
+    bool has_retries;      /* it is for transactions that have made a batch abort, and waits for no other */
     bool is_away;          /* another worker runs it, and it has one part for all shards */
     bool is_closed;        /* it takes no more members, and starts without waiting for another batch */
     bool is_started;       /* the fields below are set */
+    bool delays_next;      /* it is preparing, and the forming batches may wait for that */
+    bool is_queued;        /* it does that, and a part has had to wait for its turn */
     bool is_reported;      /* its members know that it has committed */
     bool has_replied;      /* some have their replies */
     bool has_taken_part;   /* a node has reported that a recovery has taken over its part */
@@ -111,6 +115,7 @@ struct kw_batch_scheduler {
     struct kw_worker *worker;
     TAILQ_HEAD(kw_batch_list, kw_batch) forming, started, away;
     struct kw_batch *preparing; /* the batch for which the forming ones wait, or NULL */
+    unsigned queued_count;      /* of the batches with `is_queued` */
     struct kw_batch_hold hold;
     STAILQ_HEAD(, kw_batch_step) ended_steps;
     STAILQ_HEAD(, kw_batch_guest) ended_guests;

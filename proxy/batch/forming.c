@@ -137,25 +137,38 @@ static void wait_for_batches(const struct kw_order_step *step) {
 
 /* ---- Choosing the batch */
 
+/* A command that has made a batch abort may do so again, so it stays away from other clients' new commands. */
+static bool has_caused_abort(const struct command *command) {
+    return command->first && command->first->order.aborts > 0;
+}
+
+/* Such transactions share a batch. Separate ones would overrun the queue for a hot key. */
+static bool is_retry(const struct command *command) {
+    return has_caused_abort(command) && command->first->order.txn;
+}
+
 static bool has_room(const struct kw_batch *batch, const struct command *command) {
     if (batch->is_closed || batch->replicas != command->level.replicas) return false;
+    if (is_retry(command) && !batch->has_retries) return false;
     return kw_batch_entry_count(batch) + command->entries <= MAX_ENTRIES && batch->bytes + command->bytes <= MAX_BYTES;
 }
 
-/* A command that has made a batch abort may do so again. */
 static bool runs_alone(const struct command *command) {
-    if (command->first && command->first->order.aborts > 0) return true;
+    if (has_caused_abort(command) && !is_retry(command)) return true;
     return command->entries > MAX_ENTRIES || command->bytes > MAX_BYTES;
 }
 
 static struct kw_batch *choose_batch(struct kw_batch_scheduler *scheduler, const struct command *command) {
     bool is_alone = runs_alone(command);
     struct kw_batch *batch = is_alone ? NULL : TAILQ_FIRST(&scheduler->forming);
-    for (; batch && !has_room(batch, command); batch = TAILQ_NEXT(batch, entry)) {
-        if (batch->replicas == command->level.replicas) batch->is_closed = true;
+    for (; batch; batch = TAILQ_NEXT(batch, entry)) {
+        if (batch->replicas != command->level.replicas || batch->has_retries != is_retry(command)) continue;
+        if (has_room(batch, command)) break;
+        batch->is_closed = true;
     }
     if (!batch) batch = kw_batch_new(scheduler, command->level.replicas);
     batch->is_closed = is_alone;
+    batch->has_retries = is_retry(command);
     return batch;
 }
 

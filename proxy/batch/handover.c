@@ -65,7 +65,7 @@ bool kw_batch_handover_try(struct kw_batch *batch) {
     struct kw_worker *worker = batch->scheduler->worker;
     struct kw_worker *host = &worker->server->workers[worker->server->worker_count - 1];
     if (host == worker || kw_worker_now_us(worker) >= batch->scheduler->hands_over_until_us) return false;
-    if (batch->is_closed || batch->has_scripts) return false;
+    if (batch->is_closed || batch->has_retries || batch->has_scripts) return false;
 
     struct kw_batch_guest *guest = kw_malloc(sizeof(*guest));
     *guest = (struct kw_batch_guest){.worker = worker,

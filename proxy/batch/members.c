@@ -248,12 +248,19 @@ static void review_loss(const struct kw_batch *batch, const struct kw_batch_part
     kw_order_retry_give_up(req);
 }
 
+static bool has_met_others(const struct kw_batch_part *part) {
+    if (part->was_lost) return false;
+    enum kw_batch_refusal refusal = refusal_of(part);
+    return refusal ? refusal == KW_REFUSAL_LOCKED || refusal == KW_REFUSAL_STALLED : part->was_queued;
+}
+
 static void exclude(const struct kw_batch *batch, const struct kw_batch_part *part, size_t position) {
     struct kw_request *req = kw_batch_member_at(batch, kw_batch_part_entry(batch, part, position)->member)->req;
     if (!req || req->order.must_fail) return;
     enum kw_batch_refusal refusal = refusal_of(part);
     bool is_first_cause = !req->order.avoids_batches;
     if (refusal == KW_REFUSAL_STALLED) kw_order_strict_note_cost(req, KW_ORDER_COST_QUEUED);
+    if (has_met_others(part) && kw_order_batch_retry_txn(req)) return;
     kw_order_batch_exclude(req, refusal == KW_REFUSAL_LOCKED);
     if (!is_first_cause) return;
     if (req->parent) kw_batch_members_blame(req);

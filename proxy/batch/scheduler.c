@@ -1,6 +1,9 @@
 /*
  * A worker prepares one batch at a time, so the next one collects whatever arrives in a round trip. Two of its own
  * batches on the same keys would only wait for each other on the nodes.
+ *
+ * A slow shard delays the next batch only briefly. The wait for a turn delays it until the end, because more batches
+ * would lengthen the queue for a hot key until none of them gets its turn in time.
  */
 #include "proxy/batch/scheduler.h"
 
@@ -17,7 +20,7 @@
 #include "proxy/upstream/link.h"
 
 enum {
-    LONGEST_PREPARE_US = 20 * 1000, /* after which the next batch starts anyway */
+    LONGEST_PREPARE_US = 20 * 1000, /* after which the next batch starts, unless one is queued */
     PATIENCE_US = 250 * 1000,
     PATIENCE_DOUBLINGS_MAX = 2,
     PATIENCE_US_PER_KIB = 200, /* for a large command, which its nodes must receive, parse and replicate */
@@ -85,7 +88,12 @@ static void take_final_reply(struct kw_batch_part *part, struct kw_batch_reply *
     part->is_applied = true;
 }
 
-static void note_queued(const struct kw_batch *batch, const struct kw_batch_part *part) {
+static void note_queued(struct kw_batch *batch, struct kw_batch_part *part) {
+    part->was_queued = true;
+    if (batch->delays_next && !batch->is_queued) {
+        batch->is_queued = true;
+        batch->scheduler->queued_count++;
+    }
     for (size_t i = 0; i < part->count; i++) {
         const struct kw_request *req = kw_batch_member_at(batch, kw_batch_part_entry(batch, part, i)->member)->req;
         if (req && req->pipeline) kw_order_strict_note_cost(req, KW_ORDER_COST_QUEUED);
@@ -157,6 +165,17 @@ static void end(struct kw_batch *batch) {
     }
 }
 
+static void stop_delaying(struct kw_batch *batch, uint64_t now_us) {
+    struct kw_batch_scheduler *scheduler = batch->scheduler;
+    if (batch == scheduler->preparing) {
+        batch->prepare_us = now_us - batch->coordinator.start_us;
+        scheduler->preparing = NULL;
+    }
+    scheduler->queued_count -= batch->is_queued;
+    batch->delays_next = batch->is_queued = false;
+    scheduler->is_due = true;
+}
+
 /* Sends the calls that are due, and can free the batch. */
 static void drive(struct kw_batch *batch) {
     struct kw_batch_scheduler *scheduler = batch->scheduler;
@@ -165,11 +184,7 @@ static void drive(struct kw_batch *batch) {
     batch->is_due = false;
     for (struct kw_batch_call call; kw_batch_coordinator_next(coordinator, now_us, &call);)
         kw_batch_transport_send(batch, &call);
-    if (batch == scheduler->preparing && coordinator->phase != KW_PHASE_PREPARING) {
-        batch->prepare_us = now_us - coordinator->start_us;
-        scheduler->preparing = NULL;
-        scheduler->is_due = true;
-    }
+    if (batch->delays_next && coordinator->phase != KW_PHASE_PREPARING) stop_delaying(batch, now_us);
     if (coordinator->decision == KW_DECISION_COMMITTED && !batch->is_reported) report_commit(batch);
     if (!kw_batch_coordinator_has_ended(coordinator)) {
         wake_at(scheduler, kw_batch_coordinator_wake_us(coordinator));
@@ -207,7 +222,7 @@ void kw_batch_scheduler_collect(struct kw_worker *worker) {
 
 static void start(struct kw_batch *batch) {
     struct kw_batch_scheduler *scheduler = batch->scheduler;
-    /* Only a command that has a batch to itself has been tried before. */
+    /* A command that has made a batch abort is the first member of its next one. */
     const struct kw_request *first = kw_batch_member_at(batch, 0)->req;
     unsigned aborts = first ? first->order.aborts : 0;
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
@@ -216,7 +231,8 @@ static void start(struct kw_batch *batch) {
     batch->id = next_id(scheduler);
     batch->since_ms = (kw_clock_wall_us() - (first ? now_us - MIN(first->start_us, now_us) : 0)) / 1000;
     batch->reserve_ms = aborts > 1 && first->order.lock_waits > 1 ? RESERVE_MS : 0;
-    if (!batch->is_closed) scheduler->preparing = batch;
+    batch->delays_next = !batch->is_closed && !batch->has_retries;
+    if (batch->delays_next) scheduler->preparing = batch;
 
     size_t part_count = kw_batch_record_divide(batch);
     unsigned flags = batch->has_writes ? 0 : KW_BATCH_READ_ONLY;
@@ -227,9 +243,11 @@ static void start(struct kw_batch *batch) {
     drive(batch);
 }
 
-/* Returns when a forming batch may start. A closed one has no room for the members that a wait would bring. */
+/* Returns when a forming batch may start, or UINT64_MAX. A closed one has no room for the members that a wait brings.
+ */
 static uint64_t earliest_start_us(struct kw_batch_scheduler *scheduler, const struct kw_batch *batch) {
-    if (batch->is_closed) return 0;
+    if (batch->is_closed || batch->has_retries) return 0;
+    if (scheduler->queued_count > 0) return UINT64_MAX;
     if (scheduler->preparing) return scheduler->preparing->coordinator.start_us + LONGEST_PREPARE_US;
     return kw_batch_hold_check(&scheduler->hold, kw_worker_now_us(scheduler->worker));
 }

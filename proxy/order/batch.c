@@ -18,6 +18,7 @@ enum {
     MIN_MEMBERS = 3,
     MAX_MEMBER_BYTES = 64 * 1024, /* a batch sends its commands to the replicas twice */
     DEFER_US = 10 * 1000,
+    MAX_TXN_RETRIES = 8, /* each takes a round trip, and together they outlast the locks of a few transactions */
 };
 
 bool kw_order_batch_is_available(const struct kw_worker *worker) {
@@ -127,6 +128,17 @@ void kw_order_batch_defer(struct kw_request *first, struct kw_request *last) {
     for (struct kw_request *part = first; part != last->order.next; part = part->order.next) delay_part(part, DEFER_US);
 }
 
+bool kw_order_batch_retry_txn(struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_PARKED);
+    if (req->order.is_retrying) return true;
+    struct kw_worker *worker = req->pipeline->worker;
+    if (!req->order.txn || req->order.aborts >= MAX_TXN_RETRIES) return false;
+    if (kw_worker_now_us(worker) >= req->start_us + kw_request_timeout_us(worker) / 2) return false;
+    req->order.aborts++;
+    req->order.is_retrying = true;
+    return true;
+}
+
 void kw_order_batch_exclude(struct kw_request *req, bool is_locked) {
     KW_ASSERT(req->state == KW_REQ_PARKED);
     kw_order_queue_schedule_pass(req->pipeline);
@@ -157,7 +169,7 @@ KW_INLINE void kw_order_batch_add(struct kw_request *req, struct kw_batch *batch
     KW_ASSERT(!req->order.is_timed && !req->order.awaits_ask);
     kw_order_queue_unpark_to(req, KW_REQ_BATCHED);
     kw_order_queue_close_fast_path(req->pipeline);
-    req->order.is_committed = req->order.avoids_batches = false;
+    req->order.is_committed = req->order.avoids_batches = req->order.is_retrying = false;
     req->batch = batch;
 }
 

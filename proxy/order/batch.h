@@ -25,6 +25,11 @@ void kw_order_batch_note_commit(struct kw_request *req);
 void kw_order_batch_return(struct kw_request *req);
 
 /*
+ * Call it for a parked request whose keys were in use. Returns true if it is a transaction that may join another batch.
+ * On the ordinary path, its locks would make the next batches abort, whose members would then take locks too.
+ */
+bool kw_order_batch_retry_txn(struct kw_request *req);
+/*
  * Keeps a parked request out of batches. For a part, keeps its entire command out of them for a while, and out of those
  * with other members permanently. `is_locked` means that a lock or a reservation is the cause.
  */

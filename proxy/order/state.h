@@ -92,19 +92,19 @@ struct kw_order_entry {
     struct kw_request *prev, *next; /* in its client's queue */
     struct kw_order_txn *txn;       /* owned by proxy/txn/; NULL unless the request is a cross-slot transaction */
     struct kw_order_loss loss;
-    uint64_t failed_link_id;   /* a lost link that it has shared with an earlier write that was not resent; or 0 */
-    uint64_t retry_us;         /* while it is parked, it is not sent before this time */
-    uint64_t read_us;          /* with `is_timed`: see timed_read.h */
-    uint32_t arrival;          /* kw_order_tables.arrivals when it became active */
-    uint8_t retries;           /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
-    uint8_t lock_waits;        /* how often a lock has rejected it while it was first in its slot */
-    uint8_t hold;              /* enum kw_order_hold */
-    uint8_t write_kind;        /* enum kw_write_kind */
-    uint16_t tag_source;       /* where its keys get their hash tags, once push.c has needed to know */
-    uint8_t aborts;            /* how many batches the command of this part has made abort: see batch.h */
-    uint8_t guard : 2;         /* enum kw_order_guard */
-    bool needs_multi : 1;      /* only MULTI tells its script's errors from rejections: see bundle.h */
-    bool awaits_store : 1;     /* it is a push that the last pass has found behind a write that it must follow */
+    uint64_t failed_link_id; /* a lost link that it has shared with an earlier write that was not resent; or 0 */
+    uint64_t retry_us;       /* while it is parked, it is not sent before this time */
+    uint64_t read_us;        /* with `is_timed`: see timed_read.h */
+    uint32_t arrival;        /* kw_order_tables.arrivals when it became active */
+    uint8_t retries;         /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
+    uint8_t lock_waits;      /* how often a lock has rejected it while it was first in its slot */
+    uint8_t hold;            /* enum kw_order_hold */
+    uint8_t write_kind;      /* enum kw_write_kind */
+    uint16_t tag_source;     /* where its keys get their hash tags, once push.c has needed to know */
+    uint8_t aborts;          /* how many batches a transaction, or the command of a part, has made abort: see batch.h */
+    uint8_t guard : 2;       /* enum kw_order_guard */
+    bool needs_multi : 1;    /* only MULTI tells its script's errors from rejections: see bundle.h */
+    bool awaits_store : 1;   /* it is a push that the last pass has found behind a write that it must follow */
     bool is_clock_stopped : 1; /* its timeout is not running: see deadline.h */
     bool is_clock_reset : 1;   /* and will start over */
     bool is_multikey : 1;      /* a node may reject it, but run a later request */
@@ -125,6 +125,7 @@ struct kw_order_entry {
     bool is_stale : 1;         /* with `is_timed`: it is on a link, and runs again whatever it returns */
     bool needs_locks : 1;      /* it was stale because a key had changed */
     bool avoids_batches : 1;   /* it has made one abort; a part has this only until it joins the next */
+    bool is_retrying : 1;      /* it is a transaction whose last abort is counted in `aborts` */
     bool is_committed : 1;     /* it is BATCHED, and has its place in the order of all commands */
 };
 

@@ -197,7 +197,7 @@ static void test_every_rule_has_applied(void **state KW_UNUSED) {
     assert_true(coverage.gate_waits > 0 && coverage.returned > 0 && coverage.renewals > 0);
     assert_true(coverage.hopeless > 0 && coverage.shared_timeouts > 0);
     assert_true(coverage.timed_reads > 0 && coverage.timed_parts > 0 && coverage.repeated_reads > 0);
-    assert_true(coverage.batches_aborted > 0 && coverage.batches_overlapped > 0);
+    assert_true(coverage.batches_aborted > 0 && coverage.batches_overlapped > 0 && coverage.retried_txns > 0);
 }
 
 static void test_every_setting_has_applied(void **state KW_UNUSED) {

@@ -40,7 +40,8 @@ static void hold_back(const struct kw_order_step *step, struct kw_request *obsta
 bool batches_join(const struct kw_order_step *step) {
     bool is_bound = step->previous && !step->previous->order.is_committed;
     struct batch *batch = is_bound ? (struct batch *)step->previous->batch : find_batch(FORMING);
-    if (is_bound && (batch->state != FORMING || step->req->order.aborts > 0)) return false;
+    bool runs_alone = step->req->order.aborts > 0 && !step->req->order.txn;
+    if (is_bound && (batch->state != FORMING || runs_alone)) return false;
     unsigned count = 0;
     for (struct kw_request *req = step->req; req != step->last->order.next; req = req->order.next, count++) {
         if (can_serve(req)) continue;
@@ -79,6 +80,10 @@ static enum obstacle find_obstacle(const struct member *member) {
 }
 
 static void exclude(struct kw_request *req, enum obstacle obstacle) {
+    if (obstacle == LOCK && kw_order_batch_retry_txn(req)) {
+        coverage.retried_txns++;
+        return;
+    }
     kw_order_batch_exclude(req, obstacle == LOCK);
     if (req->parent) kw_request_reply_error(sim.worker, req, "TRYAGAIN A node has refused the command");
     if (obstacle != OUTAGE || sim_random(4) > 0) return;

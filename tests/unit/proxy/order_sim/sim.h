@@ -224,7 +224,7 @@ struct coverage {
     unsigned long chains, multis, overtaken, in_doubt, expired, restarts, strict_bundles;
     unsigned long decisions[KW_LOSS_TOO_LATE + 1], undone_writes, kept_reads;
     unsigned long gate_waits, returned, renewals, hopeless, shared_timeouts;
-    unsigned long timed_reads, timed_parts, repeated_reads, batches_aborted, batches_overlapped;
+    unsigned long timed_reads, timed_parts, repeated_reads, batches_aborted, batches_overlapped, retried_txns;
     unsigned long seeds[STRICTNESSES][DURABILITIES], confirmed[STRICTNESSES][DURABILITIES];
     uint32_t flags; /* of all plans */
 };
