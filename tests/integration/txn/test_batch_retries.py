@@ -1,5 +1,7 @@
 """A strict client's MULTI that meets a lock stays in batches for a while, and only then takes locks of its own."""
 
+import itertools
+
 import pytest
 
 from harness import wait_until
@@ -9,14 +11,15 @@ pytestmark = pytest.mark.core
 
 RETRIES = 8
 PIPELINED = 100
+SLOTS = itertools.count(2)
 
 
 class LockedKey(FaultTest):
     def setUp(self):
         super().setUp()
-        self.held = self.hold_after_commit(self.transfers["MULTI"])
-        self.counter = self.cluster.key(OTHER, "counter")
-        self.increments = multi(("INCR", self.b), ("INCR", self.counter))
+        locked = self.cluster.key(PARTICIPANT, "locked", next(SLOTS))  # a contended key would become the home
+        self.held = self.hold_after_commit(multi(("DECRBY", self.a, 30), ("INCRBY", locked, 130)))
+        self.increments = multi(("INCR", locked), ("INCR", self.cluster.key(OTHER, "counter")))
         self.before = self.proxy.info()
 
     def counted(self, name):
