@@ -18,6 +18,7 @@
 
 #include "base/str.h"
 #include "cluster/batch/coordinator.h"
+#include "cluster/slot_set.h"
 #include "proxy/batch/hold.h"
 #include "proxy/core/request.h"
 
@@ -90,16 +91,17 @@ struct kw_batch {
     uint32_t remaining;             /* members that have not left */
     uint8_t replicas;               /* that its members require */
     bool has_writes, has_scripts, has_guests;
-    bool has_retries;      /* it is for transactions that have made a batch abort, and waits for no other */
+    bool has_retries;      /* it is for transactions that have made a batch abort */
     bool is_away;          /* another worker runs it, and it has one part for all shards */
     bool is_closed;        /* it takes no more members, and starts without waiting for another batch */
     bool is_started;       /* the fields below are set */
     bool delays_next;      /* it is preparing, and the forming batches may wait for that */
-    bool is_queued;        /* it does that, and a part has had to wait for its turn */
+    bool is_queued;        /* with `delays_next`: a part has had to wait for its turn */
     bool is_reported;      /* its members know that it has committed */
     bool has_replied;      /* some have their replies */
     bool has_taken_part;   /* a node has reported that a recovery has taken over its part */
     bool is_due;           /* a step has ended since it was last driven */
+    uint64_t retry_us;     /* with `has_retries`: when it starts */
     uint64_t *timed_slots; /* owned bit set, or NULL; those with a script that reads the time */
 
     struct kw_batch_id id;
@@ -114,8 +116,9 @@ struct kw_batch {
 struct kw_batch_scheduler {
     struct kw_worker *worker;
     TAILQ_HEAD(kw_batch_list, kw_batch) forming, started, away;
-    struct kw_batch *preparing; /* the batch for which the forming ones wait, or NULL */
-    unsigned queued_count;      /* of the batches with `is_queued` */
+    struct kw_batch *preparing;      /* the batch for which the forming ones wait, or NULL */
+    unsigned queued_count;           /* of the batches with `is_queued` */
+    struct kw_slot_set queued_slots; /* of their queued parts, since that count was last 0 */
     struct kw_batch_hold hold;
     STAILQ_HEAD(, kw_batch_step) ended_steps;
     STAILQ_HEAD(, kw_batch_guest) ended_guests;

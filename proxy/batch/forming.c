@@ -166,9 +166,13 @@ static struct kw_batch *choose_batch(struct kw_batch_scheduler *scheduler, const
         if (has_room(batch, command)) break;
         batch->is_closed = true;
     }
-    if (!batch) batch = kw_batch_new(scheduler, command->level.replicas);
+    if (batch) return batch;
+
+    batch = kw_batch_new(scheduler, command->level.replicas);
     batch->is_closed = is_alone;
     batch->has_retries = is_retry(command);
+    if (batch->has_retries)
+        batch->retry_us = kw_worker_now_us(scheduler->worker) + kw_order_batch_retry_delay_us(command->first);
     return batch;
 }
 

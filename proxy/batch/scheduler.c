@@ -2,8 +2,8 @@
  * A worker prepares one batch at a time, so the next one collects whatever arrives in a round trip. Two of its own
  * batches on the same keys would only wait for each other on the nodes.
  *
- * A slow shard delays the next batch only briefly. The wait for a turn delays it until the end, because more batches
- * would lengthen the queue for a hot key until none of them gets its turn in time.
+ * A slow prepare delays the next batch only briefly, unless it has had to queue in a slot that the next one uses too.
+ * More batches would lengthen the queue for a hot key, until none of them gets its turn in time.
  */
 #include "proxy/batch/scheduler.h"
 
@@ -20,7 +20,7 @@
 #include "proxy/upstream/link.h"
 
 enum {
-    LONGEST_PREPARE_US = 20 * 1000, /* after which the next batch starts, unless one is queued */
+    LONGEST_PREPARE_US = 20 * 1000, /* after which the next batch starts, unless it would queue */
     PATIENCE_US = 250 * 1000,
     PATIENCE_DOUBLINGS_MAX = 2,
     PATIENCE_US_PER_KIB = 200, /* for a large command, which its nodes must receive, parse and replicate */
@@ -95,7 +95,9 @@ static void note_queued(struct kw_batch *batch, struct kw_batch_part *part) {
         batch->scheduler->queued_count++;
     }
     for (size_t i = 0; i < part->count; i++) {
-        const struct kw_request *req = kw_batch_member_at(batch, kw_batch_part_entry(batch, part, i)->member)->req;
+        const struct kw_batch_entry *entry = kw_batch_part_entry(batch, part, i);
+        if (batch->is_queued) kw_slot_set_add(&batch->scheduler->queued_slots, entry->slot);
+        const struct kw_request *req = kw_batch_member_at(batch, entry->member)->req;
         if (req && req->pipeline) kw_order_strict_note_cost(req, KW_ORDER_COST_QUEUED);
     }
 }
@@ -171,7 +173,7 @@ static void stop_delaying(struct kw_batch *batch, uint64_t now_us) {
         batch->prepare_us = now_us - batch->coordinator.start_us;
         scheduler->preparing = NULL;
     }
-    scheduler->queued_count -= batch->is_queued;
+    if (batch->is_queued && --scheduler->queued_count == 0) scheduler->queued_slots = (struct kw_slot_set){0};
     batch->delays_next = batch->is_queued = false;
     scheduler->is_due = true;
 }
@@ -222,9 +224,9 @@ void kw_batch_scheduler_collect(struct kw_worker *worker) {
 
 static void start(struct kw_batch *batch) {
     struct kw_batch_scheduler *scheduler = batch->scheduler;
-    /* A command that has made a batch abort is the first member of its next one. */
+    /* A split command that has been tried before has the batch to itself, so its patience delays few others. */
     const struct kw_request *first = kw_batch_member_at(batch, 0)->req;
-    unsigned aborts = first ? first->order.aborts : 0;
+    unsigned aborts = first && !batch->has_retries ? first->order.aborts : 0;
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
     uint64_t patience_us = (uint64_t)PATIENCE_US << MIN(aborts, PATIENCE_DOUBLINGS_MAX);
     if (batch->is_closed) patience_us += batch->bytes / 1024 * PATIENCE_US_PER_KIB;
@@ -243,11 +245,19 @@ static void start(struct kw_batch *batch) {
     drive(batch);
 }
 
+static bool would_queue(const struct kw_batch_scheduler *scheduler, const struct kw_batch *batch) {
+    for (size_t i = 0; scheduler->queued_count > 0 && i < kw_batch_entry_count(batch); i++) {
+        if (kw_slot_set_has(&scheduler->queued_slots, kw_batch_entry_at(batch, i)->slot)) return true;
+    }
+    return false;
+}
+
 /* Returns when a forming batch may start, or UINT64_MAX. A closed one has no room for the members that a wait brings.
  */
 static uint64_t earliest_start_us(struct kw_batch_scheduler *scheduler, const struct kw_batch *batch) {
-    if (batch->is_closed || batch->has_retries) return 0;
-    if (scheduler->queued_count > 0) return UINT64_MAX;
+    if (batch->has_retries) return batch->retry_us;
+    if (batch->is_closed) return 0;
+    if (would_queue(scheduler, batch)) return UINT64_MAX;
     if (scheduler->preparing) return scheduler->preparing->coordinator.start_us + LONGEST_PREPARE_US;
     return kw_batch_hold_check(&scheduler->hold, kw_worker_now_us(scheduler->worker));
 }

@@ -18,7 +18,10 @@ enum {
     MIN_MEMBERS = 3,
     MAX_MEMBER_BYTES = 64 * 1024, /* a batch sends its commands to the replicas twice */
     DEFER_US = 10 * 1000,
-    MAX_TXN_RETRIES = 8, /* each takes a round trip, and together they outlast the locks of a few transactions */
+    /* The retries must outlast the locks of the transactions that are already running, also on a fast network. */
+    MAX_TXN_RETRIES = 8,
+    FIRST_RETRY_US = 500,
+    RETRY_DOUBLINGS_MAX = 5,
 };
 
 bool kw_order_batch_is_available(const struct kw_worker *worker) {
@@ -137,6 +140,11 @@ bool kw_order_batch_retry_txn(struct kw_request *req) {
     req->order.aborts++;
     req->order.is_retrying = true;
     return true;
+}
+
+uint64_t kw_order_batch_retry_delay_us(const struct kw_request *req) {
+    KW_ASSERT(req->order.txn && req->order.aborts > 0);
+    return (uint64_t)FIRST_RETRY_US << MIN(req->order.aborts - 1, RETRY_DOUBLINGS_MAX);
 }
 
 void kw_order_batch_exclude(struct kw_request *req, bool is_locked) {

@@ -8,7 +8,7 @@
  *
  * A batch that aborts has done nothing, and its members are parked again. One that has caused the abort does not join
  * the next batch, but takes the ordinary path, which handles locks, migrations and outages. The parts of a command
- * cannot do that, so they try again later.
+ * cannot do that, so they try again later. So does a transaction whose keys were in use, a few times.
  */
 #pragma once
 
@@ -29,6 +29,8 @@ void kw_order_batch_return(struct kw_request *req);
  * On the ordinary path, its locks would make the next batches abort, whose members would then take locks too.
  */
 bool kw_order_batch_retry_txn(struct kw_request *req);
+/* Returns how long that batch waits before it starts. */
+uint64_t kw_order_batch_retry_delay_us(const struct kw_request *req);
 /*
  * Keeps a parked request out of batches. For a part, keeps its entire command out of them for a while, and out of those
  * with other members permanently. `is_locked` means that a lock or a reservation is the cause.
