@@ -7,6 +7,7 @@ leaves some writes unread, some unreplicated, and some replicated without a repl
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
+import contextlib
 import itertools
 import random
 import sys
@@ -86,11 +87,13 @@ class Run(failover.Run):
     def break_connections(self, primary, _replicas):
         """The primary stays alive, so this may lose no write."""
         for _ in range(5):
+            pids = {proxy.pid for proxy in self.proxies}  # a restart can replace one that still has clients
             self.lose_replies(primary)
             primary("CLIENT", "PAUSE", 50, "WRITE")
             self.brief_pause()
-            for proxy in self.proxies:
-                packet_loss.shut_down(proxy.pid, primary.port)
+            for pid in pids | {proxy.pid for proxy in self.proxies}:
+                with contextlib.suppress(ProcessLookupError, FileNotFoundError):  # that one has exited
+                    packet_loss.shut_down(pid, primary.port)
             time.sleep(self.rng.uniform(0.1, 0.3))
 
     def strike(self, name):
