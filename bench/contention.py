@@ -62,6 +62,8 @@ redis.call('SET', KEYS[1], second)
 redis.call('SET', KEYS[2], first)
 return second
 """
+ADD_NOTHING = "for _, key in ipairs(KEYS) do redis.call('ZINCRBY', key, 0, 'team') end"
+DISTURBANCE_S = 0.4
 BOARD_ZADD = "ZADD BOARD __points__ __serial__"
 BOARD_MULTI = ("MULTI", "HSET user:__rand__ score __points__", "XADD history:__rand__ * score __points__", BOARD_ZADD, "EXEC")
 EVENT_MULTI = ("MULTI", "HSET user:__rand__ score __points__", "XADD events MAXLEN ~ 10000 * score __points__", BOARD_ZADD, "EXEC")
@@ -315,20 +317,42 @@ def instructions(system, nodes, work, is_saturated=False):
 # ---- Rows. Each function takes one sample on a system.
 
 
-def rate(new_workload, stall_s=0):
-    """Skips the first quarter of the time, in which the proxies find the hot key. A stall of a primary precedes that."""
+def rate(new_workload):
+    """Skips the first quarter of the time, in which the proxies find the hot key."""
 
     def sample(system):
         round_trip_s, seconds = system.round_trip_s(), system.options.seconds
         with Load(system, new_workload()) as load:
-            load.start(seconds * 4 / 3 + 2 * stall_s)
-            if stall_s:
-                time.sleep(stall_s)
-                system.primaries[0].freeze()
-                time.sleep(stall_s)
-                system.primaries[0].thaw()
-            load.wait()
+            load.start(seconds * 4 / 3).wait()
             return sum(load.deadline - seconds < at <= load.deadline for at in load.finished) / seconds * round_trip_s
+
+    return sample
+
+
+def stall(system, _):
+    system.primaries[0].freeze()
+    time.sleep(DISTURBANCE_S)
+    system.primaries[0].thaw()
+
+
+def run_scripts(system, workload):
+    until = time.monotonic() + DISTURBANCE_S
+    while time.monotonic() < until:
+        system.client.ok("EVAL", ADD_NOTHING, len(workload.keys), *workload.keys)
+
+
+def recovery(disturb):
+    """Returns the rate on hot keys a second after a disturbance, relative to the rate before it."""
+
+    def sample(system):
+        seconds, workload = system.options.seconds, SeveralBoards()
+        with Load(system, workload) as load:
+            load.start(2 * seconds + DISTURBANCE_S + 1)
+            time.sleep(seconds)
+            before = len(load.finished)
+            disturb(system, workload)
+            load.wait()
+            return sum(load.deadline - seconds < at <= load.deadline for at in load.finished) / before
 
     return sample
 
@@ -603,7 +627,8 @@ ROWS = {
     "board-cost": Row("Leaderboard `MULTI`, node instructions", COUNTED, load_instructions(Board, CLIENTS), PLAIN, at_most=3.5),
     "board-read": Row("Concurrent `ZSCORE` on that leaderboard, mean RT", DISTANT, read_latency, at_most=2),
     "several": Row("`MULTI` with hot keys on three shards, 50 clients, per RT", DISTANT, rate(SeveralBoards), BASELINE),
-    "several-stall": Row("The same after a stall of 0.4 s", DISTANT, rate(SeveralBoards, 0.4), at_least=5),
+    "recovery-stall": Row("Its rate after a stall of 0.4 s, relative to before", DISTANT, recovery(stall), at_least=0.8),
+    "recovery-scripts": Row("Its rate after scripts have locked those keys, relative to before", NEAR, recovery(run_scripts), at_least=0.8),
     "limiter": Row("Limiter script with a global key, 50 clients, per RT", DISTANT, rate(Limiter), BASELINE, at_least=0.9),
     "limiter-cpu": Row("That limiter, CPU time of all processes, µs", NEAR, limiter_cpu, PLAIN, at_most=18),
     "limiter-pipelined": Row("50 pipelined calls of it, waits for the replica", NEAR, limiter_waits, at_most=6),
