@@ -54,7 +54,7 @@ class Bench(unittest.TestCase):
         return [RUN, "proxies", "--quick", "--seconds", "0.1", "--json", self.json] + peer + list(args)
 
     def bench(self, *argv, code=0):
-        done = subprocess.run(argv, env=self.env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=500)
+        done = subprocess.run(argv, env=self.env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=280)
         self.assertEqual(done.returncode, code, done.stderr[-2000:])
         return done
 
