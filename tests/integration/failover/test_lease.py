@@ -870,6 +870,7 @@ class InSyncSet(Base):
     def test_a_replica_does_not_copy_the_node_at_its_primarys_address(self):
         other = self.cluster.nodes[1]
         self.c.ok("SET", self.cluster.key(1), 1)
+        wait_until(lambda: self.replica("CLUSTER", "COUNTKEYSINSLOT", harness.slot_of(self.key)) == 1, what="the batch markers to be deleted")
         self.service.kill()
         for node in (self.replica, self.primary, other):
             node.kill()
