@@ -117,6 +117,8 @@ class Failover(Base):
 
     def setUp(self):
         super().setUp()
+        # A replica that the previous test has cut off is still listed as in sync, but cannot be promoted until it has caught up.
+        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2, 30, "the replicas to catch up")
         self.meta.wait_in_sync()
         self.primary = self.cluster.primary_of(0)
         self.addCleanup(self.cluster.heal)
@@ -150,7 +152,7 @@ class Failover(Base):
         replica("CLIENT", "KILL", "TYPE", "master")
 
     def crash_while_held(self):
-        """On a slow host, the replica is no longer in sync. The shard then waits for its primary, with the same results."""
+        """On a slow host, the writes have been confirmed without the replica. The shard then waits for its primary, with the same results."""
         replica, leader = self.cluster.replicas_of(self.primary)[0], self.meta.leader()
         self.primary.kill()
 
