@@ -351,7 +351,8 @@ void check_record(void) {
         sim.freeze_at = FREEZE_NEVER;
         sim_post(NONE, 0, on_freeze, node_index(sim.op.to), 0, 0);
     }
-    if (sim.op.reason == KW_FAILOVER_FORCED) sim.guarantees[sim.nodes[node_index(sim.op.from)].shard].forced = true;
+    if (sim.op.reason == KW_FAILOVER_FORCED && !sim.is_remedying)
+        sim.guarantees[sim.nodes[node_index(sim.op.from)].shard].forced = true;
 }
 
 /* Triggers the shard's next failover before all nodes have learned of this one. */
@@ -379,6 +380,7 @@ void check_map(void) {
         sim_trace("  = map: node %d is the primary of shard %u, epoch %llu", node, shard,
                   (unsigned long long)sim.map->nodes[index].config_epoch);
         sim.primary[shard] = node;
+        sim.nodes[node].named_ms = sim.now_ms;
         if (sim.slow_gossip && sim.faults_left && !sim.planned_only && sim_pick(3) == 0)
             sim_post(NONE, 2 + sim_pick(60), on_kill_successor, node, 0, 0);
     }
@@ -1038,6 +1040,34 @@ static const char *scenario_finish(void) {
     return sim.violation;
 }
 
+/* Returns the problem that remains after HEAL_MS, or NULL. */
+static const char *await_recovery(void) {
+    const char *problem = "";
+    for (unsigned ms = 0, good = 0; good < 10 && !sim.violation && ms < HEAL_MS; ms += 100) {
+        sim_run(100);
+        problem = cluster_problem();
+        good = problem ? 0 : good + 1;
+        sim.writes = good < 5;
+    }
+    return problem;
+}
+
+/*
+ * Returns true for a member that has copied a new primary, if that one failed before the leader could record the copy.
+ * The leader cannot tell this member from one that has copied a foreign node, so the shard waits for an operator
+ * (docs/reference/known-issues.md).
+ */
+static bool is_unrecorded_copy(int nth) {
+    const struct node *node = &sim.nodes[nth];
+    int primary = sim.primary[node->shard];
+    if (is_running(primary) && node_serves(primary)) return false;
+    if (!is_member(nth) || !node_is_eligible(nth)) return false;
+    if (!node->copied_ms || node->copied_node != primary || node->replid2) return false;
+
+    uint64_t visible_ms = MAX(node->copied_ms, sim.nodes[primary].named_ms);
+    return sim.nodes[primary].named_ms && sim.nodes[primary].stopped_ms < visible_ms + EVIDENCE_MS;
+}
+
 static const char *run_random_faults(uint64_t seed, const struct rule *disabled, bool verbose) {
     scenario_init(seed, disabled, verbose);
     sim.shards = 1 + sim_pick(SHARDS_MAX);
@@ -1061,12 +1091,13 @@ static const char *run_random_faults(uint64_t seed, const struct rule *disabled,
     sim_run(3000 + sim_pick(5000));
     sim_run(sim.extra_ms);
     heal();
-    const char *problem = "";
-    for (unsigned ms = 0, good = 0; good < 10 && !sim.violation && ms < HEAL_MS; ms += 100) {
-        sim_run(100);
-        problem = cluster_problem();
-        good = problem ? 0 : good + 1;
-        sim.writes = good < 5;
+    const char *problem = await_recovery();
+    for (int i = 0; problem && !sim.violation && i < (int)sim.nodes_count; i++) {
+        if (!is_unrecorded_copy(i)) continue;
+        sim.is_remedying = true;
+        sim.faults++;
+        leader_request_failover(sim.nodes[i].copied_node, i, true);
+        problem = await_recovery();
     }
     if (problem && !sim.violation) sim_fail(problem);
     if (sim.planned_only && !sim.violation) check_no_loss();
@@ -1159,6 +1190,15 @@ static void assert_seed_passes(uint64_t seed) {
 
 static void test_invariants_hold_under_random_faults(void **state KW_UNUSED) {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) assert_seed_passes(seed);
+}
+
+/* The metadata service is down in the first world, and cannot reach the new primary in the second. */
+static void test_forced_failover_to_an_unrecorded_copy_loses_nothing(void **state KW_UNUSED) {
+    static const uint64_t seeds[] = {1021800649, 829710657};
+    for (size_t i = 0; i < KW_ARRAY_LEN(seeds); i++) {
+        assert_seed_passes(seeds[i]);
+        assert_true(sim.is_remedying);
+    }
 }
 
 static void test_frozen_candidate_does_not_block_failover(void **state) {
@@ -1781,6 +1821,7 @@ static int run_seeds(const char *which, const char *disabled) {
 int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_invariants_hold_under_random_faults),
+        cmocka_unit_test(test_forced_failover_to_an_unrecorded_copy_loses_nothing),
         cmocka_unit_test(test_frozen_candidate_does_not_block_failover),
         cmocka_unit_test(test_busy_nodes_keep_their_roles),
         cmocka_unit_test(test_second_faults),

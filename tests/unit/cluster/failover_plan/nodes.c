@@ -221,6 +221,8 @@ static void on_transferred(int nth, int a KW_UNUSED, uint64_t attempt) {
     node->head = node_at(node->master)->head;
     node->replid = node->link_replid = node_at(node->master)->replid;
     node->replid2 = 0;
+    node->copied_node = node->master;
+    node->copied_ms = sim.now_ms;
     sim_post(NODE(nth), 1 + sim_pick(30), on_loaded, nth, 0, attempt);
 }
 

@@ -93,6 +93,9 @@ struct node {
     int head;                         /* its newest item */
     uint64_t unsaved_copy;            /* identifies the full sync that its append-only file lacks; or 0 */
     int saved_head;                   /* the newest item in that file then */
+    int copied_node;                  /* the source of its last full sync */
+    uint64_t copied_ms;               /* the time of that sync; or 0 */
+    uint64_t named_ms;                /* when the slot map last made it a primary */
     enum kw_sync sync;                /* in the committed map */
     uint64_t awaited_ms;              /* when it last started to join the in-sync set */
     int skipped_write;                /* the newest one that a transaction could commit without this replica */
@@ -306,6 +309,7 @@ struct sim {
     unsigned rewrite_ms; /* for the append-only file after a full sync; 0 picks a time */
     bool verbose;        /* print traces */
     bool planned_only, reliable, writes, healed;
+    bool is_remedying;     /* an operator forces a failover that must lose nothing */
     bool is_recent_server; /* it behaves like Redis 8 instead of 7.0 */
     bool slow_gossip;      /* between the nodes, and to the observer */
     bool freeze_promoted;  /* the first promoted replica freezes immediately */
