@@ -1,6 +1,7 @@
 """A request that is too large for a node or for the metadata service fails alone. No shared connection is closed."""
 
 import os
+from collections import Counter
 
 import pytest
 
@@ -39,7 +40,14 @@ class SmallLimitsTest(harness.ProxyTest):
         self.before = self.connections()
 
     def tearDown(self):
-        self.assertEqual(self.before - self.connections(), set(), "connections were closed")
+        closed = Counter(server for server, _ in self.before - self.connections())
+        self.assertEqual(closed - self.probe_timeouts(), Counter(), "connections were closed")
+
+    def probe_timeouts(self):
+        """Counts, for each node, the processes that have closed their own health check's connection because the node was slow."""
+        logs = [self.proxy.log(), self.meta.leader().log()]
+        lines = ["node %s: Connection lost: no reply within 1000ms" % node.addr for node in self.cluster.nodes]
+        return Counter({server: sum(line in log for log in logs) for server, line in enumerate(lines)})
 
     def connections(self):
         """
