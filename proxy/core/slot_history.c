@@ -7,11 +7,11 @@
 #include "base/hash.h"
 #include "cluster/topology/shard_ids.h"
 
-enum { NO_SHARD = UINT16_MAX };
+enum { NO_SHARD = UINT16_MAX, UNKNOWN_PRIMARY = INT16_MAX };
 
 struct layout {
     uint16_t position_of[KW_SLOT_COUNT];           /* of each slot's shard, or NO_SHARD */
-    int16_t primary_at[KW_SLOT_HISTORY_POSITIONS]; /* an index in the topology, or -1 */
+    int16_t primary_at[KW_SLOT_HISTORY_POSITIONS]; /* an index in the topology, UNKNOWN_PRIMARY or -1 */
     uint32_t newcomers;                            /* a hash of the shards that have no slots yet */
 };
 
@@ -46,9 +46,28 @@ void kw_slot_history_free(struct kw_slot_history *history) {
 
 /* ---- Positions */
 
+/* Returns true if a source reports that it migrates a slot, and no node that responds reports the import. */
+static bool has_silent_target(const struct kw_topology *topology) {
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (kw_topology_slot_open(topology, slot) && !topology->importer[slot]) return true;
+    }
+    return false;
+}
+
 /* During a migration, keys may be on a shard that owns no slots yet, even while it does not respond. */
-static bool may_be_new_shard(const struct kw_topo_node *node) {
-    return node->primary && node->slot_count == 0 && !node->replaced && !node->failed;
+static bool may_be_new_shard(const struct kw_slot_history *history, const struct kw_topo_node *node) {
+    if (!node->primary || node->slot_count > 0 || node->replaced) return false;
+    if (node->has_open_slots) return true;
+    return history->migration_id && (!node->failed || has_silent_target(history->topology));
+}
+
+/* When such a shard fails over, the topology can void its old primary while it still lists the new one as a replica. */
+static bool has_shard_without_primary(const struct kw_topology *topology) {
+    for (const struct kw_topo_node *node = topology->nodes; node < topology->nodes + topology->node_count; node++) {
+        if (node->primary || !node->reachable || !node->has_peers) continue;
+        if (node->primary_index < 0 || topology->nodes[node->primary_index].replaced) return true;
+    }
+    return false;
 }
 
 /* IDs are never reused, so the highest one can be too large for a cursor. The shards are then just counted. */
@@ -71,10 +90,13 @@ static void place_shards(const struct kw_slot_history *history, struct layout *l
 
     layout->newcomers = 0;
     for (unsigned i = 0; i < topology->node_count && next < KW_SLOT_HISTORY_POSITIONS; i++) {
-        if (!may_be_new_shard(&topology->nodes[i])) continue;
-        if (!history->migration_id && !topology->nodes[i].has_open_slots) continue;
+        if (!may_be_new_shard(history, &topology->nodes[i])) continue;
         layout->newcomers = kw_fnv1a_text(layout->newcomers + next, topology->nodes[i].id);
         layout->primary_at[next++] = (int16_t)i;
+    }
+    if (history->migration_id && next < KW_SLOT_HISTORY_POSITIONS && has_shard_without_primary(topology)) {
+        layout->newcomers = kw_fnv1a_step(layout->newcomers, next);
+        layout->primary_at[next] = UNKNOWN_PRIMARY;
     }
     kw_free(positions);
     kw_free(ids);
@@ -234,7 +256,9 @@ bool kw_slot_history_find_shard(struct kw_slot_history *history, unsigned positi
     if (!history->topology) position = KW_SLOT_HISTORY_POSITIONS;
     while (position < KW_SLOT_HISTORY_POSITIONS && !may_have_keys(history, position, slots)) position++;
     if (position < KW_SLOT_HISTORY_POSITIONS) {
-        const struct kw_topo_node *primary = &history->topology->nodes[history->layout.primary_at[position]];
+        static const struct kw_topo_node unknown;
+        int index = history->layout.primary_at[position];
+        const struct kw_topo_node *primary = index == UNKNOWN_PRIMARY ? &unknown : &history->topology->nodes[index];
         out->position = position;
         memcpy(out->id, primary->id, sizeof(out->id));
         memcpy(out->addr, primary->addr, sizeof(out->addr));

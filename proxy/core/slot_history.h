@@ -58,7 +58,7 @@ bool kw_slot_history_since(struct kw_slot_history *history, uint32_t name, uint3
 
 struct kw_slot_history_shard {
     unsigned position;
-    char id[KW_TOPO_ID_LEN + 1]; /* of its primary */
+    char id[KW_TOPO_ID_LEN + 1]; /* of its primary; this and `addr` are empty while that is unknown */
     char addr[KW_TOPO_ADDR_SIZE];
 };
 

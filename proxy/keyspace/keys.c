@@ -5,6 +5,7 @@
  *   1. The first holds back the database's cross-slot transactions, and waits for those in progress. It admits those
  *      that are older than the command, so that a stream of KEYS calls starves none of them.
  *   2. Each primary lists its keys. While slots migrate, a second listing finds the keys that were between two shards.
+ *      It starts once the batches in flight have arrived.
  *   3. The second survey releases the holds. If a transaction has run or a slot has moved unnoticed, KEYS starts over.
  *
  * Without the metadata service, no transaction spans shards, and one listing is all.
@@ -21,7 +22,7 @@
 #include "proxy/request/reply/reply_names.h"
 #include "proxy/session/session.h"
 
-enum phase { HOLDING, LISTING, RELISTING, VERIFYING };
+enum phase { HOLDING, LISTING, AWAITING_BATCHES, RELISTING, VERIFYING };
 
 struct listing {
     struct kw_outq names; /* stored names, without an array header */
@@ -67,6 +68,12 @@ static struct kw_broadcast_options build_step(struct keys *keys, struct kw_str *
         return kw_survey_build(&keys->surveys, keys->hold_ms, frame);
     }
     if (keys->phase == VERIFYING) return kw_survey_build(&keys->surveys, 0, frame);
+    if (keys->phase == AWAITING_BATCHES) {
+        struct kw_broadcast_options options = kw_survey_build_batch_wait(frame);
+        options.selects = kw_survey_has_reached;
+        options.context = keys;
+        return options;
+    }
 
     kw_str_append(frame, keys->command.data, keys->command.len);
     return (struct kw_broadcast_options){
@@ -113,7 +120,7 @@ static bool merge_listing(struct kw_worker *worker, struct kw_request *parent) {
         kw_outq_splice(&listing->names, &group->parts[i]->reply);
     }
     if (!has_surveys(keys)) return reply(worker, parent);
-    return enter(worker, parent, keys->phase == LISTING && keys->expects_moves ? RELISTING : VERIFYING);
+    return enter(worker, parent, keys->phase == LISTING && keys->expects_moves ? AWAITING_BATCHES : VERIFYING);
 }
 
 /* A key moves at most once in so short a time, so one of the two listings has it. */
@@ -177,6 +184,7 @@ static bool merge_step(struct kw_worker *worker, struct kw_request *parent) {
     const char *error = kw_survey_find_error(parent->group, text);
     if (error) return fail(worker, parent, error);
     if (keys->phase == LISTING || keys->phase == RELISTING) return merge_listing(worker, parent);
+    if (keys->phase == AWAITING_BATCHES) return enter(worker, parent, RELISTING);
 
     struct kw_survey *survey = kw_calloc(1, sizeof(*survey));
     bool is_done = use_survey(worker, parent, survey);

@@ -21,6 +21,7 @@
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/keyspace/name_list.h"
 #include "proxy/keyspace/scan_cursor.h"
+#include "proxy/keyspace/survey.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply/async.h"
 #include "proxy/request/reply/reply_names.h"
@@ -50,6 +51,8 @@ struct scan {
     size_t found;                        /* number of keys in the parent's reply */
     unsigned step_count;
 };
+
+static const struct kw_broadcast_options page_options = {.tolerant = true, .needs_run_id = true};
 
 struct kw_node *kw_keyspace_scan_nth_shard(struct kw_worker *worker, unsigned index, bool *more) {
     struct kw_slot_history *history = worker->server->moves.history;
@@ -95,7 +98,7 @@ static bool consume_header(struct kw_worker *worker, struct kw_outq *reply, unsi
     head[len] = '\0';
     int header = 0;
     if (sscanf(head, "*2\r\n$%*u\r\n%llu\r\n*%zu\r\n%n", cursor, count, &header) != 2 || header == 0) return false;
-    if (*cursor >> KW_SCAN_NODE_BITS) return false;
+    if (*cursor > KW_SCAN_NODE_MAX) return false;
     kw_outq_consume(reply, worker->pool, (size_t)header);
     return true;
 }
@@ -145,7 +148,7 @@ static bool advance(struct kw_worker *worker, struct kw_request *parent, uint64_
     enum kw_scan_step step = kw_scan_cursor_advance(&scan->position, run, node_cursor);
     /* A key can be on two shards, and a call can span two shards or rounds. Its first page is checked only then. */
     bool may_repeat = is_catching_up || scan->step_count > 1 || step == KW_SCAN_NEXT_SHARD;
-    if (has_page && step != KW_SCAN_DISCARD)
+    if (has_page && count > 0 && step != KW_SCAN_DISCARD)
         add_page(worker, parent, count, is_catching_up ? &slots : NULL, may_repeat);
     kw_outq_clear(&part->reply, worker->pool);
 
@@ -158,8 +161,8 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
     KW_ASSERT(parent->group->part_count == 1);
     struct scan *scan = parent->group->context;
     struct kw_request *part = parent->group->parts[0];
-    unsigned long long cursor;
-    size_t count;
+    unsigned long long cursor = 0;
+    size_t count = 0;
     if (part->reply_type == '-') {
         if (scan->step_count > 1)
             return reply_scan(worker, parent, &scan->position.cursor); /* the next call will get the error */
@@ -167,7 +170,7 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
         parent->reply_type = '-';
         return true;
     }
-    if (!consume_header(worker, &part->reply, &cursor, &count)) {
+    if (!scan->position.cursor.awaits_batch && !consume_header(worker, &part->reply, &cursor, &count)) {
         kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to SCAN");
         return true;
     }
@@ -189,26 +192,36 @@ static struct kw_node *next_node(struct kw_worker *worker, const struct scan *sc
     return scan->position.has_shard ? kw_node_find(worker, addr, strlen(addr)) : NULL;
 }
 
-/* Sends SCAN to the cursor's shard. */
-static void send_scan(struct kw_worker *worker, struct kw_request *parent) {
+static void put_next_page(struct kw_str *frame, const struct scan *scan) {
+    long long count = scan->count - (long long)scan->found;
+    if (kw_scan_cursor_slots(&scan->position) && count < CATCH_UP_COUNT) count = CATCH_UP_COUNT;
+    kw_resp_command_start(frame, scan->option_argc + 2 + (scan->selector.len > 0), "SCAN %llu",
+                          (unsigned long long)scan->position.cursor.node);
+    kw_str_append(frame, scan->options.data, scan->options.len);
+    kw_str_resp_text(frame, "COUNT");
+    kw_str_resp_count(frame, (unsigned long long)count);
+    if (scan->selector.len) kw_str_append(frame, scan->selector.data, scan->selector.len);
+}
+
+/* Sends a call's next step to the cursor's shard. */
+static void send_step(struct kw_worker *worker, struct kw_request *parent) {
     struct scan *scan = parent->group->context;
-    struct kw_broadcast_options options = {
-        .only = next_node(worker, scan), .tolerant = true, .needs_run_id = true, .wait_us = STEP_WAIT_US};
-    if (!options.only) {
+    struct kw_node *node = next_node(worker, scan);
+    if (!node) {
         parent->pipeline->held_bytes += parent->reply.bytes;
         reply_scan(worker, parent, &scan->position.cursor);
         kw_reply_queue_complete(worker, parent);
         return;
     }
-    long long count = scan->count - (long long)scan->found;
-    if (kw_scan_cursor_slots(&scan->position) && count < CATCH_UP_COUNT) count = CATCH_UP_COUNT;
     struct kw_str frame = {0};
-    kw_resp_command_start(&frame, scan->option_argc + 2 + (scan->selector.len > 0), "SCAN %llu",
-                          (unsigned long long)scan->position.cursor.node);
-    kw_str_append(&frame, scan->options.data, scan->options.len);
-    kw_str_resp_text(&frame, "COUNT");
-    kw_str_resp_count(&frame, (unsigned long long)count);
-    if (scan->selector.len) kw_str_append(&frame, scan->selector.data, scan->selector.len);
+    struct kw_broadcast_options options = page_options;
+    if (scan->position.cursor.awaits_batch)
+        options = kw_survey_build_batch_wait(&frame);
+    else
+        put_next_page(&frame, scan);
+    options.only = node;
+    options.wait_us = STEP_WAIT_US;
+    parent->group->is_survey = options.is_survey;
     scan->step_count++;
     kw_fan_out_broadcast_more(parent, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
@@ -251,6 +264,15 @@ static void parse_options(struct scan *scan, const struct kw_command_call *call)
     }
 }
 
+static void put_first_page(struct kw_str *frame, const struct scan *scan, const struct kw_command_call *call) {
+    kw_resp_command_start(frame, call->argc - 2 + (scan->selector.len > 0), "SCAN %llu",
+                          (unsigned long long)scan->position.cursor.node);
+    for (size_t i = 2; i + 1 < call->argc; i += 2)
+        put_option(frame, scan->filter.ns, &call->argv[i], &call->argv[i + 1]);
+    if (call->argc % 2) kw_str_resp_text(frame, ""); /* a syntax error; the client's own text could be a selector */
+    if (scan->selector.len) kw_str_append(frame, scan->selector.data, scan->selector.len);
+}
+
 void kw_keyspace_scan_cmd(struct kw_command_call *call) {
     unsigned long long cursor;
     if (!parse_cursor(&call->argv[1], &cursor)) {
@@ -266,27 +288,23 @@ void kw_keyspace_scan_cmd(struct kw_command_call *call) {
     }
     struct scan *scan = kw_calloc(1, sizeof(*scan));
     kw_scan_cursor_open(&scan->position, call->session->worker->server->moves.history, cursor);
+    scan->position.lacks_module = kw_key_locks_lack_module(worker);
     scan->filter.ns = call->session->pipeline.ns;
     parse_options(scan, call);
     if (call->argc % 2 == 0)
         kw_keyspace_database_put_selector(&scan->selector, call->session->worker, call->session->pipeline.database);
     scan->step_count = 1;
-    scan->steps.next = send_scan;
+    scan->steps.next = send_step;
     struct kw_str frame = {0};
-    kw_resp_command_start(&frame, call->argc - 2 + (scan->selector.len > 0), "SCAN %llu",
-                          (unsigned long long)scan->position.cursor.node);
-    for (size_t i = 2; i + 1 < call->argc; i += 2)
-        put_option(&frame, scan->filter.ns, &call->argv[i], &call->argv[i + 1]);
-    if (call->argc % 2) kw_str_resp_text(&frame, ""); /* a syntax error; the client's own text could be a selector */
-    if (scan->selector.len) kw_str_append(&frame, scan->selector.data, scan->selector.len);
-    struct kw_broadcast_options options = {
-        .merge = merge_scan,
-        .only = next_node(call->session->worker, scan),
-        .tolerant = true,
-        .needs_run_id = true,
-        .context = scan,
-        .free_context = scan_free,
-    };
+    struct kw_broadcast_options options = page_options;
+    if (scan->position.cursor.awaits_batch)
+        options = kw_survey_build_batch_wait(&frame);
+    else
+        put_first_page(&frame, scan, call);
+    options.merge = merge_scan;
+    options.only = next_node(call->session->worker, scan);
+    options.context = scan;
+    options.free_context = scan_free;
     if (!options.only) options.to = KW_TO_ANY_SHARD;
     kw_fan_out_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);

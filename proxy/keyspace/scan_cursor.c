@@ -1,6 +1,7 @@
 /*
  * Bit layout of a SCAN cursor, from the lowest bit: form, round, shard, check, era, node cursor. The form determines
- * the widths of the shard and of the two hashes.
+ * the widths of the shard and of the two hashes. In the last field, 1 means that a batch is awaited, so a node's
+ * cursor other than 0 is stored plus one.
  */
 #include "proxy/keyspace/scan_cursor.h"
 
@@ -12,22 +13,26 @@ static const struct {
 } forms[] = {{4, 12}, {4, 9}, {4, 6}, {4, 2}, {10, 9}, {10, 6}, {10, 3}, {10, 0}};
 static_assert(KW_ARRAY_LEN(forms) == 1 << FORM_BITS, "every form has a number");
 static_assert(KW_SLOT_HISTORY_POSITIONS == 1 << 10, "as wide as in the last forms");
-static_assert(KW_SCAN_NODE_BITS == 64 - FORM_BITS - ROUND_BITS - 10, "what the last form leaves");
+static_assert(KW_SCAN_NODE_MAX + 1 == UINT64_MAX >> (FORM_BITS + ROUND_BITS + 10), "what the last form leaves");
 
 /* ---- Encoding */
 
+static uint64_t node_field(const struct kw_scan_cursor *cursor) {
+    return cursor->node ? cursor->node + 1 : cursor->awaits_batch;
+}
+
 static bool fits_form(unsigned form, const struct kw_scan_cursor *cursor) {
     unsigned below = FORM_BITS + ROUND_BITS + forms[form].shard_bits + 2 * forms[form].hash_bits;
-    return cursor->shard >> forms[form].shard_bits == 0 && cursor->node >> (EXACT_BITS - below) == 0;
+    return cursor->shard >> forms[form].shard_bits == 0 && node_field(cursor) >> (EXACT_BITS - below) == 0;
 }
 
 uint64_t kw_scan_cursor_encode(const struct kw_scan_cursor *cursor) {
     /* Form 0 could encode the very start as 0. */
-    unsigned form = cursor->node == 0 && cursor->shard == 0 && cursor->round == KW_SCAN_UNDISTURBED;
+    unsigned form = node_field(cursor) == 0 && cursor->shard == 0 && cursor->round == KW_SCAN_UNDISTURBED;
     while (form + 1 < KW_ARRAY_LEN(forms) && !fits_form(form, cursor)) form++;
     unsigned bits = forms[form].hash_bits;
     uint32_t mask = (1U << bits) - 1;
-    uint64_t number = cursor->node << bits | (cursor->era & mask);
+    uint64_t number = node_field(cursor) << bits | (cursor->era & mask);
     number = number << bits | (cursor->check & mask);
     number = number << forms[form].shard_bits | cursor->shard;
     return (number << ROUND_BITS | cursor->round) << FORM_BITS | form;
@@ -46,7 +51,8 @@ struct kw_scan_cursor kw_scan_cursor_decode(uint64_t number) {
     cursor.shard = (unsigned)take_bits(&number, forms[form].shard_bits);
     cursor.check = (uint32_t)take_bits(&number, bits);
     cursor.era = (uint32_t)take_bits(&number, bits);
-    cursor.node = number;
+    cursor.awaits_batch = number == 1;
+    cursor.node = number ? number - 1 : 0;
     return cursor;
 }
 
@@ -67,7 +73,7 @@ static uint32_t check_for(const struct kw_scan_position *position, uint32_t run)
 
 static bool passes_check(const struct kw_scan_position *position, uint32_t run) {
     const struct kw_scan_cursor *cursor = &position->cursor;
-    return ((cursor->check ^ check_for(position, cursor->node ? run : 0)) & cursor->hash_mask) == 0;
+    return ((cursor->check ^ check_for(position, node_field(cursor) ? run : 0)) & cursor->hash_mask) == 0;
 }
 
 /* Moves to the start of the first shard at or after this one that the round needs. */
@@ -76,6 +82,7 @@ static void enter_shard(struct kw_scan_position *position, unsigned shard) {
         kw_slot_history_find_shard(position->history, shard, kw_scan_cursor_slots(position), &position->shard);
     position->cursor.shard = position->has_shard ? position->shard.position : KW_SLOT_HISTORY_POSITIONS - 1;
     position->cursor.node = 0;
+    position->cursor.awaits_batch = false;
     position->cursor.check = check_for(position, 0);
     position->cursor.hash_mask = UINT32_MAX;
 }
@@ -129,11 +136,15 @@ void kw_scan_cursor_open(struct kw_scan_position *position, struct kw_slot_histo
         enter_shard(position, cursor->shard);
 }
 
-/* Returns true if the scan is complete. Otherwise, starts the next round. */
-static bool finish_round(struct kw_scan_position *position) {
+static bool is_last_round(const struct kw_scan_position *position) {
     if (position->moves.is_still || position->cursor.round == KW_SCAN_LAST_CATCH_UP) return true;
     if (is_catching_up(position) && !position->moves.is_repeating) return true;
-    if (kw_slot_set_is_empty(&position->moves.slots)) return true;
+    return kw_slot_set_is_empty(&position->moves.slots);
+}
+
+/* Returns true if the scan is complete. Otherwise, starts the next round. */
+static bool finish_round(struct kw_scan_position *position) {
+    if (is_last_round(position)) return true;
 
     enter_round(position, is_catching_up(position) ? KW_SCAN_LAST_CATCH_UP : KW_SCAN_CATCH_UP);
     return !position->has_shard;
@@ -143,6 +154,7 @@ enum kw_scan_step kw_scan_cursor_advance(struct kw_scan_position *position, uint
     struct kw_scan_cursor *cursor = &position->cursor;
     if (!review_moves(position, UINT32_MAX)) return KW_SCAN_DISCARD;
     if (!position->has_shard) return finish_round(position) ? KW_SCAN_END : KW_SCAN_DISCARD;
+    if (!position->shard.id[0]) return KW_SCAN_DISCARD;
 
     if (!passes_check(position, run)) {
         if (is_catching_up(position))
@@ -152,11 +164,12 @@ enum kw_scan_step kw_scan_cursor_advance(struct kw_scan_position *position, uint
         return KW_SCAN_DISCARD;
     }
 
-    if (next) {
+    cursor->awaits_batch = !next && !cursor->awaits_batch && !position->lacks_module && !is_last_round(position);
+    if (next || cursor->awaits_batch) {
         cursor->node = next;
         cursor->check = check_for(position, run);
         cursor->hash_mask = UINT32_MAX;
-        return KW_SCAN_SAME_SHARD;
+        return next ? KW_SCAN_SAME_SHARD : KW_SCAN_NEXT_SHARD;
     }
     enter_shard(position, cursor->shard + 1);
     return position->has_shard || !finish_round(position) ? KW_SCAN_NEXT_SHARD : KW_SCAN_END;

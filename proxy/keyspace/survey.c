@@ -74,6 +74,21 @@ struct kw_broadcast_options kw_survey_build_release(struct kw_survey_series *ser
     return broadcast_options(series);
 }
 
+/*
+ * The proxy repeats a rejected request. Until one succeeds, the migrating slots are reserved ahead of the leader, which
+ * would lock the next batch at once. A reservation of the node would hold up transactions too.
+ */
+struct kw_broadcast_options kw_survey_build_batch_wait(struct kw_str *frame) {
+    kw_resp_command(frame, "EVAL_RO %s 0",
+                    "local has_batch = redis.call('INFO', 'keyway'):find('keyway_moves_keys:1')\n"
+                    "for slot in redis.call('CLUSTER', 'NODES'):gmatch('%[(%d+)%->') do\n"
+                    "  redis.pcall('KW.ENTER', 1, has_batch and 100 or 0, slot)\n"
+                    "end\n"
+                    "return has_batch and redis.pcall('KW.LOCKED')");
+    return (struct kw_broadcast_options){
+        .needs_run_id = true, .admin = true, .reads = true, .tolerant = true, .is_survey = true};
+}
+
 /* ---- Replies */
 
 const char *kw_survey_find_error(const struct kw_request_group *group, char text[KW_SURVEY_ERROR_SIZE]) {

@@ -43,6 +43,12 @@ struct kw_broadcast_options kw_survey_build(struct kw_survey_series *series, int
 /* Likewise, but only releases the holds. The replies mean nothing. */
 struct kw_broadcast_options kw_survey_build_release(struct kw_survey_series *series, struct kw_str *frame);
 
+/*
+ * Writes a request that a primary answers between two batches of a slot migration, and returns its options without the
+ * nodes. The keys that the primary had sent before are then safe on their target. The reply means nothing.
+ */
+struct kw_broadcast_options kw_survey_build_batch_wait(struct kw_str *frame);
+
 /* Selects the nodes of the last survey, for struct kw_broadcast_options. */
 bool kw_survey_has_reached(const struct kw_node *node, const void *series);
 

@@ -75,3 +75,12 @@ def wait_for_owner(meta, source, target, slot):
 def migrate_atomically(meta, source, target, slot):
     harness.wait_until(lambda: start_atomic_migration(source, target, slot) is None, 60, "the nodes to accept the job")
     wait_for_owner(meta, source, target, slot)
+
+
+def scan_all(client, *options):
+    """Returns the set of keys that a full scan finds."""
+    cursor, found = 0, set()
+    while cursor != b"0":
+        cursor, keys = client.ok("SCAN", cursor, "COUNT", 1000, *options)
+        found.update(keys)
+    return found

@@ -12,8 +12,10 @@ import link_faults
 from harness import wait_until
 from held_transactions import ENTER_AND_CALL
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
-from migration_harness import UNCROWDED_KEYS, reserved, set_gossip
+from migration_harness import UNCROWDED_KEYS, reserved, scan_all, set_gossip
 from notifications import Subscriber
+
+ENTER_AS_LEADER = "return redis.call('KW.ENTER', 2, 0, ARGV[1])"
 
 
 class FailedBatches(harness.ProxyTest):
@@ -190,6 +192,30 @@ class FailedBatches(harness.ProxyTest):
         self.target.kill()
         self.wait_promoted(replica, self.target)
         self.check_deleted(names)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_listings_wait_for_keys_that_only_the_backup_has(self):
+        """The target lacks the keys of an unconfirmed batch, as a promoted replica may."""
+        self.prepare("backup", 10)
+        allowances = [self.deny(self.target, "restore")]
+        with reserved(self.source):
+            self.start()
+            wait_until(lambda: self.target.calls("kw.import"), 30, "the window to open")
+            wait_until(lambda: self.source.calls("kw.enter") > 3, 30, "an attempt to lock a batch")
+            allowances.append(self.deny(self.target, "wait"))
+        wait_until(lambda: not self.source("KEYS", "{backup}ok*"), 30, "the batch to leave the source")
+        with self.target.client() as c:
+            self.assertEqual(c.pipeline([("ASKING",), ("DEL", *self.names)]), [b"OK", 10])
+
+        self.send_and_wait(self.source, ("KEYS", "{backup}*"))
+        scan = harness.Worker(scan_all, self.client(), "MATCH", "{backup}*")
+        scan.join(0.5)
+        wait_until(lambda: self.source("EVAL", ENTER_AS_LEADER, 0, self.slot) == b"RESERVED", 30, "the listings to reserve their turn")
+        for allow in allowances:
+            allow()
+        self.wait_finished()
+        self.assertEqual((scan.finish(60), set(self.replies.finish(60)[0])), (set(self.names),) * 2)
 
     @pytest.mark.core
     @pytest.mark.long

@@ -12,7 +12,7 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
-from migration_harness import UNCROWDED_KEYS
+from migration_harness import UNCROWDED_KEYS, scan_all
 
 KEYS = ["{a}%d" % i for i in range(UNCROWDED_KEYS)]
 MEET = 2  # a type of message on the cluster bus
@@ -168,6 +168,12 @@ class Base(unittest.TestCase):
         self.service.keyway("RESHARD", "SLOTS", harness.slot_of("a"), "FROM", source.id, "TO", self.primary.id)
         wait_until(lambda: source("DBSIZE") < len(KEYS) - 10, 30, "the first keys to leave the source")
 
+    def start_proxy(self):
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
+        self.addCleanup(proxy.stop)
+        wait_until(lambda: "Node %s is reachable" % self.primary.addr in proxy.log(), 30, "the proxy to connect")
+        return proxy
+
     def finish(self):
         self.service("CONFIG", "SET", "move-share", 100)
         wait_until(lambda: not self.service.keyway("OPS"), 60, "the migration to finish")
@@ -211,11 +217,17 @@ class NewShard(Base):
         self.service.keyway("FAILOVER", "PAUSE")
         for node in self.cluster.nodes:
             node("CONFIG", "SET", "cluster-node-timeout", 600000)
-        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
-        self.addCleanup(proxy.stop)
-        wait_until(lambda: "Node %s is reachable" % self.primary.addr in proxy.log(), 30, "the proxy to connect")
+        proxy = self.start_proxy()
         self.primary.freeze()
         wait_until(lambda: "Node %s is unreachable" % self.primary.addr in proxy.log(), 30, "the proxy to notice")
+        with proxy.client() as c:
+            self.assertNotEqual(c.ok("SCAN", 0, "COUNT", 10**6)[0], b"0")
+
+    def test_a_scan_waits_while_it_is_marked_as_failed(self):
+        self.service.keyway("FAILOVER", "PAUSE")
+        proxy = self.start_proxy()
+        self.primary.kill()
+        wait_until(lambda: "Node %s is marked as failed" % self.primary.addr in proxy.log(), 30, "the proxy to notice")
         with proxy.client() as c:
             self.assertNotEqual(c.ok("SCAN", 0, "COUNT", 10**6)[0], b"0")
 
@@ -256,6 +268,18 @@ class NewShardOnValkey(Base):
         for node in self.replicas:
             node.thaw()
         self.assert_primary_follows()
+
+    def test_scans_miss_no_key_while_it_is_replaced(self):
+        self.service.expects_silence = True
+        with self.start_proxy().client() as c:
+            self.primary.freeze()
+
+            def scan_and_check_roles():
+                is_replaced = any(node("ROLE")[0] == b"master" for node in self.replicas)
+                self.assertEqual(len(scan_all(c)), len(KEYS))
+                return is_replaced
+
+            wait_until(scan_and_check_roles, 60, "the failover")
 
     def test_it_loses_its_lease_but_is_not_replaced(self):
         self.service("CONFIG", "SET", "down-after", 60000)
