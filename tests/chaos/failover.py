@@ -79,6 +79,8 @@ def fits_into(history, ack):
 
 
 class FailoverChecker(data.Checker):
+    second_kill_at = 0  # a request from before this time may have lost its node twice
+
     def __init__(self, durable):
         super().__init__(durable)
         self.shared = [data.SharedCounter("shared counter %d" % tag) for tag in range(TAGS)]
@@ -377,6 +379,7 @@ class Run:
             node.config["bind"] = node.machine.host
         self.start_in_any_order([node for node in stopped if node is not a])
         time.sleep(self.rng.uniform(0, 2))
+        self.checker.second_kill_at = time.monotonic()
         b.restart()  # changes its replication ID, which would reveal a replica that has copied it
         self.meta.heal()
         time.sleep(self.rng.uniform(0, 2))

@@ -10,7 +10,8 @@ checks of that scenario:
 * A scan through a proxy returns every key that existed for the entire scan.
 * Clients never see MOVED, ASK, TRYAGAIN or CLUSTERDOWN, and see no errors at all unless a process fails.
   Only a cross-slot transaction, or a request that has waited for `request-timeout`, may give up on a shard.
-  A script that may have killed its node is not repeated, and fails with TRYAGAIN. So does a push after a failed write.
+  A script that may have killed its node is not repeated, and fails with TRYAGAIN. So do a request that has lost its node
+  twice, and a push after a failed write.
 
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
@@ -63,7 +64,7 @@ class MigrationChecker(failover.FailoverChecker):
         errors = [reply for reply in replies or [] if isinstance(reply, ReplyError)]
         for position, error in enumerate(errors):
             self.errors[error.code] += 1
-            is_suspect = SUSPECT in error.text and any(command[0] == "EVAL" for command in commands)
+            is_suspect = SUSPECT in error.text and (sent < self.second_kill_at or any(command[0] == "EVAL" for command in commands))
             is_dependent = DEPENDENT in error.text and position > 0
             if fault_free or not (error.code in allowed or is_suspect or is_dependent):
                 self.fail("%r returned %s%r" % (commands, "without a fault: " if fault_free else "", replies))
