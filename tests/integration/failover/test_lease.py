@@ -614,9 +614,10 @@ class PausedPrimary(Base):
         """Redis 7.2 and Valkey do not pass a postponed command through the module's filter again."""
         self.service.kill()
         with self.primary.client() as admin, self.primary.client() as writer:
+            writer_id = writer.ok("CLIENT", "ID")  # the pause can also postpone a command of the proxy
             admin.ok("CLIENT", "PAUSE", 600000, "WRITE")
             writer.send(harness.encode("INCR", self.key))
-            wait_until(lambda: int(self.primary.info("clients")["blocked_clients"]) == 1, 30, "the write to be postponed")
+            wait_until(lambda: b" flags=b " in admin.ok("CLIENT", "LIST", "ID", writer_id), 30, "the write to be postponed")
             self.replica.kill()
             self.wait_lease(self.primary, "expired")
             admin.ok("CLIENT", "UNPAUSE")

@@ -59,7 +59,7 @@ class Marks(unittest.TestCase):
     def test_a_pause_postpones_a_mark(self):
         self.primary("CLIENT", "PAUSE", 60000, "WRITE")
         self.link.cmd("KW.MARK", 2)
-        wait_until(lambda: self.primary.info("clients")["blocked_clients"] == "1", 15, "the mark to wait")
+        wait_until(lambda: self.primary.info("clients")["blocked_clients"] != "0", 15, "the mark to wait")
         self.primary("CLIENT", "UNPAUSE")
         self.assertEqual(self.link.read(), 1)
         self.assertEqual(self.last_mark_of_successor(), [2, 0])

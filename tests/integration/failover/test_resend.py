@@ -515,7 +515,7 @@ class TransactionsWithoutMetadata(harness.ProxyTest):
         primary("CLIENT", "PAUSE", 60000, "WRITE")
         self.addCleanup(primary, "CLIENT", "UNPAUSE")
         c.send(b"".join(harness.encode(*command) for command in [("MULTI",), *[("INCR", key) for key in keys], ("EXEC",)]))
-        wait_until(lambda: primary.info("clients")["blocked_clients"] == "1", 15, "the transaction to reach the node")
+        wait_until(lambda: primary.info("clients")["blocked_clients"] != "0", 15, "the transaction to reach the node")
         primary("CLIENT", "KILL", "USER", "keyway-client")
         primary("CLIENT", "UNPAUSE")
         self.assertIsNone(c.read_n(4)[-1])

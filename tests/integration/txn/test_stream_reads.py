@@ -244,7 +244,7 @@ class Strict(StreamTest):
         skipped("CLIENT", "PAUSE", NEVER_MS, "WRITE")
         with skipped.client() as direct:
             direct.cmd("RPUSH", "a", 2)
-            wait_until(lambda: blocked_clients(skipped) == 1, what="the push to be paused")
+            wait_until(lambda: blocked_clients(skipped), what="the push to be paused")
             self.c.cmd("BLPOP", "a", "b", 0)
             wait_until(lambda: blocked_clients(skipped) >= 2, what="the pop to be paused")
             skipped("CLIENT", "UNPAUSE")

@@ -195,7 +195,7 @@ class WatchDuringFailures(harness.ProxyTest):
         try:
             old("CLIENT", "PAUSE", 600000, "WRITE")  # a frozen node could be replaced before EXEC is sent
             c.cmd("EXEC")
-            wait_until(lambda: old.info("clients")["blocked_clients"] == "1", what="the transaction to reach the node")
+            wait_until(lambda: old.info("clients")["blocked_clients"] != "0", what="the transaction to reach the node")
             old.kill()
             reply = c.read()
             self.assertEqual(c("WATCH", other), b"OK")
